@@ -6,8 +6,8 @@
 //! 2. [`selection`] chooses the files that travel. The [`view`] says where each is on the worker, and [`parcel`] packs it.
 //! 3. `runner.sh` runs the line, and makes a [`report`].
 //! 4. [`answer`] refuses the report if the line has missed its input or a [file](missing).
-//! 5. Otherwise it finds the [`changes`], checks them against the worker's [`rights`] and for [`conflicts`], and
-//!    [makes](writing) them.
+//! 5. Otherwise it finds the [`changes`], checks them against the worker's [`rights`], for [`conflicts`] and for
+//!    unsafe [`deletions`], and [makes](writing) them.
 //!
 //! Invariants
 //!
@@ -18,12 +18,14 @@
 mod answer;
 mod changes;
 mod conflicts;
+mod deletions;
 mod expansion;
 mod input;
 mod invocation;
 mod make;
 mod missing;
 mod names;
+mod nested;
 mod parcel;
 mod reading;
 mod report;
@@ -71,6 +73,7 @@ pub(super) const JOB_TYPE: &str = "ciro_sh";
 pub fn main() -> ExitCode {
     let usual = std::env::var("CIRO_SH").unwrap_or_default();
     let ended = invocation::parse(std::env::args_os().skip(1).collect(), &usual).and_then(|parsed| match parsed {
+        Some((_, line)) if nested::is_wrapper_of_parallel(&line) => Err(nested::run_here(&line)),
         Some((options, line)) => super::block_on(run(&options, &line, current_umask())),
         None => output::line(invocation::USAGE).map(|()| 0),
     });
@@ -110,7 +113,7 @@ async fn run(options: &Options, line: &Line, umask: u32) -> Result<u8, Failure> 
     // The files come first, because the reader of standard output may use them at once.
     answer::take(&request, &report)?;
     match print(&report.output()) {
-        Err(failure) if !failure.silent => Err(failure),
+        Err(failure) if !failure.silent => Err(failure.hint("the line has run, and its files were written")),
         _ => Ok(report.status),
     }
 }

@@ -14,7 +14,7 @@ use super::names::{below, shown};
 use super::report::{self, Listings, Report};
 use super::request::{Request, lock};
 use super::rights::Rights;
-use super::{missing, writing};
+use super::{deletions, missing, writing};
 use crate::error::{Failure, Kind};
 use crate::output::say;
 use crate::terminal_text::TerminalFilter;
@@ -58,7 +58,10 @@ fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), 
     let changes = rights.allowed(changes)?;
     let changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
     rights.check_appended(&changes)?;
-    writing::write(&changes, snapshot.time_of_outputs(&changes, now))
+    deletions::check(&changes, &request.names, view)?;
+    let removed = deletions::removed_by_name(&request.names, view);
+    let keeps_file = |place: &Path| rights.is_target(place) && !removed.contains(place);
+    writing::write(&changes, snapshot.time_of_outputs(&changes, now), &keeps_file)
 }
 
 /// The names and the new text of the files to which the line may have redirected errors.

@@ -162,12 +162,18 @@ impl Comparison<'_> {
             return Err(report::incomplete());
         }
         let known_names = before.filter(|_| *edit == Edit::Adjust).map_or(1, |before| before.names);
-        // A new directory has the setgid bit of its parent on the worker.
-        let special_bits = if listed.kind == EntryKind::Directory { 0o5000 } else { 0o7000 };
+        let refuse = |why| Err(refusal(&self.view.shown(place), why, LOCAL_SHELL));
+        // A new entry may take its group and the setgid bit from its directory.
+        let above = parent.and_then(|parent| self.listings.after.get(parent));
+        let inherited = above.filter(|_| listed.kind == EntryKind::Directory).map_or(0, |above| above.mode & 0o2000);
+        let has_usual_bits = listed.mode & 0o7000 == before.map_or(inherited, |before| before.mode & 0o7000);
+        let usual = || [self.listings.after.get(Path::new(ENDED)), before, above].into_iter().flatten();
         if listed.kind != EntryKind::Directory && listed.names > known_names {
-            return Err(refusal(&self.view.shown(place), "is a hard link that was made or written", LOCAL_SHELL));
-        } else if listed.mode & special_bits != 0 {
-            return Err(refusal(&self.view.shown(place), "has a setuid, setgid or sticky bit", LOCAL_SHELL));
+            return refuse("is a hard link that was made or written");
+        } else if !has_usual_bits && (before.is_some() || parent.is_some()) {
+            return refuse("has got or lost a setuid, setgid or sticky bit");
+        } else if usual().all(|it| it.user != listed.user) || usual().all(|it| it.group != listed.group) {
+            return refuse("has got another owner or group");
         }
         Ok(())
     }

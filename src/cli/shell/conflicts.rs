@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use super::changes::{Change, Edit, LOCAL_SHELL, refusal};
 use super::names::Names;
-use super::reading::Role;
+use super::reading::{Role, Verb};
 use super::selection::Selection;
 use super::view::{TREE, Time, View, is_same_version, time_of};
 use crate::error::Failure;
@@ -25,25 +25,29 @@ pub(super) struct Snapshot {
     pub taken_at: Time,
     /// The places that the line names.
     named: BTreeSet<PathBuf>,
+    /// The places of `mkdir` without `-p`.
+    must_be_new: BTreeSet<PathBuf>,
     /// The files that were not sent, and that the line only overwrites.
     overwritten: BTreeMap<PathBuf, Metadata>,
 }
 
 impl Snapshot {
-    pub fn new(selection: Selection, names: &Names, taken_at: Time) -> Self {
+    pub fn new(selection: Selection, names: &Names, has_noclobber: bool, taken_at: Time) -> Self {
         let view = &selection.view;
         let mut named = BTreeSet::new();
         let mut otherwise_used = BTreeSet::new();
         for name in &names.of_line {
             let place = view.route(&name.path).end;
-            otherwise_used.extend((name.role != Role::Overwritten).then(|| place.clone()));
+            otherwise_used.extend((name.role != Role::Overwritten || has_noclobber).then(|| place.clone()));
             named.insert(place);
         }
         let unsent = named.difference(&otherwise_used).filter(|place| !view.entries.contains_key(*place));
         let about = |place: &PathBuf| view.local(place)?.symlink_metadata().ok();
         let existing = unsent.filter_map(|place| Some((place.clone(), about(place)?)));
         let overwritten = existing.filter(|(_, about)| about.is_file() && about.nlink() == 1).collect();
-        Self { selection, taken_at, named, overwritten }
+        let made = names.of_line.iter().filter(|name| name.verb == Verb::MakeNew);
+        let must_be_new = made.map(|name| view.route(&name.path).end).collect();
+        Self { selection, taken_at, named, must_be_new, overwritten }
     }
 
     pub fn view(&self) -> &View {
@@ -78,7 +82,7 @@ impl Snapshot {
             let now = change.local.symlink_metadata().ok();
             match (self.view().entries.get(&change.place), now) {
                 (None, None) => {}
-                (None, Some(now)) if now.is_dir() && change.edit == Edit::MakeDirectory => continue,
+                (None, Some(now)) if now.is_dir() && self.may_exist(&change) => continue,
                 (None, Some(now)) => {
                     self.check_unsent(&change, &now)?;
                     change.mode = change.mode.map(|mode| if mode == usual_mode { now.mode() & 0o777 } else { mode });
@@ -92,6 +96,11 @@ impl Snapshot {
             remaining.push(change);
         }
         Ok(remaining)
+    }
+
+    /// Several lines may run `mkdir -p out` at once, but only one may succeed with `mkdir lock`.
+    fn may_exist(&self, change: &Change) -> bool {
+        change.edit == Edit::MakeDirectory && !self.must_be_new.contains(&change.place)
     }
 
     fn check_way(&self, change: &Change) -> Result<(), Failure> {

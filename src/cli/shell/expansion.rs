@@ -140,7 +140,7 @@ pub(super) fn matches(field: &[Letter], directory: &Path) -> Vec<Vec<u8>> {
     if found.is_empty() { vec![whole] } else { found.into_iter().map(|it| it.into_os_string().into_vec()).collect() }
 }
 
-fn has_wildcard(field: &[Letter]) -> bool {
+pub(super) fn has_wildcard(field: &[Letter]) -> bool {
     field.iter().any(|letter| !letter.is_quoted && b"*?[".contains(&letter.byte))
 }
 
@@ -153,7 +153,12 @@ fn matching(directory: &Path, parent: &Path, part: &[Letter]) -> Vec<PathBuf> {
     let pattern = pattern(part);
     let names = directory.join(parent).read_dir().into_iter().flatten().flatten().map(|entry| entry.file_name());
     let visible = names.filter(|name| part[0].byte == b'.' || !name.as_bytes().starts_with(b"."));
-    visible.filter(|name| is_match(&pattern, name.as_bytes())).map(|name| parent.join(name)).collect()
+    // For dash, `[^a]` has both characters.
+    let patterns = [pattern.replace("[^", "[\u{1}^"), pattern];
+    visible
+        .filter(|name| patterns.iter().any(|pattern| is_match(pattern, name.as_bytes())))
+        .map(|name| parent.join(name))
+        .collect()
 }
 
 /// The part as a line of `.gitignore`.

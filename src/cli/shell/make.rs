@@ -19,7 +19,8 @@ impl Make {
     pub fn parent() -> Option<Self> {
         let process = format!("/proc/{}", std::os::unix::process::parent_id());
         let name = fs::read_to_string(format!("{process}/comm")).ok()?;
-        let environment = fs::read(format!("{process}/environ")).ok().filter(|_| name.trim_end().ends_with("make"))?;
+        let environment =
+            fs::read(format!("{process}/environ")).ok().filter(|_| ["make", "gmake"].contains(&name.trim_end()))?;
         Some(Self { environment: environment.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect() })
     }
 

@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
-use super::reading::{Mention, Origin, Role};
+use super::reading::{Mention, Origin, Role, Verb};
 use super::words::is_name;
 use crate::error::{Failure, printable};
 
@@ -20,6 +20,7 @@ pub(super) struct Name {
     pub is_sent: bool,
     /// False if the path is only one that a variable may lead to.
     pub gives_rights: bool,
+    pub verb: Verb,
 }
 
 #[derive(Debug, Default)]
@@ -39,7 +40,8 @@ impl Names {
     pub fn of_options(inputs: &[PathBuf], results: &[PathBuf], here: &Path) -> Result<Self, Failure> {
         let of_option = |path: &PathBuf| below(path).ok_or_else(|| outside(path));
         if let Some(missing) = inputs.iter().find(|path| here.join(path).symlink_metadata().is_err()) {
-            return Err(Failure::usage(format!("--in {}: there is no such file", shown(missing))));
+            return Err(Failure::usage(format!("--in {}: there is no such file", shown(missing)))
+                .hint("name its directory, or leave it out"));
         }
         Ok(Self {
             inputs: inputs.iter().map(of_option).collect::<Result<_, _>>()?,
@@ -51,10 +53,6 @@ impl Names {
     pub fn add(&mut self, mention: &Mention, is_trusted: bool, here: &Path) -> Result<(), Failure> {
         let text = mention.text.as_os_str().as_bytes();
         let is_sent = mention.origin == Origin::SpelledOut;
-        // `$PWD` alone is the worker's.
-        if text == b"." && !is_sent {
-            return Ok(());
-        }
         // A stranger must not create a file that the next `*` turns into an option.
         let is_option = mention.role == Role::Argument && text.starts_with(b"-");
         self.add_text(text, if is_option { Role::Other } else { mention.role }, is_sent, mention, here)?;
@@ -83,18 +81,28 @@ impl Names {
     /// The paths outside the working directory that the line seems to write, and does not read.
     pub fn left_on_worker(&self) -> impl Iterator<Item = &PathBuf> {
         let is_target = |role: &Role| matches!(role, Role::Overwritten | Role::Appended);
-        let is_temporary = |path: &Path| path.parent().is_some_and(|it| it.starts_with("/tmp") || it.starts_with("~"));
+        let is_temporary = |path: &Path| path.starts_with("/tmp") || path.starts_with("~");
         let is_left = move |(path, roles): &(&PathBuf, &Vec<Role>)| {
             roles.iter().all(is_target) || (is_temporary(path) && **roles == [Role::Argument])
         };
         self.on_worker.iter().filter(is_left).map(|(path, _)| path)
     }
 
+    /// A path outside the working directory that the line may write.
+    pub fn written_on_worker(&self) -> Option<&PathBuf> {
+        let may_write = |role: &Role| !matches!(role, Role::Program | Role::Other);
+        self.on_worker.iter().find(|(_, roles)| roles.iter().any(may_write)).map(|(path, _)| path)
+    }
+
     fn add_text(&mut self, text: &[u8], role: Role, is_sent: bool, of: &Mention, here: &Path) -> Result<(), Failure> {
+        // `$PWD` alone is the worker's.
+        if text == b"." && of.origin == Origin::Variable {
+            return Ok(());
+        }
         let text = Path::new(OsStr::from_bytes(text));
         let directory = of.directory.as_deref().unwrap_or(Path::new(""));
         let whole = if text.starts_with("~") { text.to_owned() } else { directory.join(text) };
-        if whole.starts_with(here) && here.parent().is_some() {
+        if (whole.starts_with(here) && here.parent().is_some()) || is_local_pipe(&whole) {
             return Err(outside(&whole));
         } else if whole.starts_with("/dev") || whole.starts_with("/proc") || text.as_os_str().is_empty() {
             return Ok(());
@@ -102,11 +110,11 @@ impl Names {
             self.on_worker.entry(whole).or_default().push(role);
         } else if let Some(path) = self.locate(&whole, directory, here)? {
             let role = if of.directory.is_some() || role == Role::Program { role } else { Role::Other };
-            self.push(Name { path, role, is_sent, gives_rights: of.origin != Origin::Variable }, here);
+            self.push(Name { path, role, is_sent, gives_rights: of.origin != Origin::Variable, verb: of.verb }, here);
         }
         // A `cd` may have failed, or may have been skipped.
         if let Some(path) = below(text).filter(|path| is_sent && is_elsewhere(directory) && here.join(path).is_file()) {
-            self.push(Name { path, role: Role::Other, is_sent, gives_rights: true }, here);
+            self.push(Name { path, role: Role::Other, is_sent, gives_rights: true, verb: Verb::Unknown }, here);
         }
         self.passed.extend(below(directory));
         Ok(())
@@ -139,6 +147,11 @@ impl Names {
         }
         Ok(Some(path))
     }
+}
+
+/// The caller's shell has made this name for `<(…)`. Lower numbers are the line's own.
+fn is_local_pipe(path: &Path) -> bool {
+    path.strip_prefix("/dev/fd").is_ok_and(|number| number.as_os_str().len() > 1) && path.exists()
 }
 
 fn is_elsewhere(directory: &Path) -> bool {

@@ -14,7 +14,12 @@ use super::words::{self, Part, Token, Word, is_keyword, is_name, is_unquoted, li
 
 /// These run the command that follows them.
 const WRAPPERS: [&str; 9] = ["command", "env", "exec", "find", "nice", "nohup", "time", "timeout", "xargs"];
-const SHELLS: [&str; 5] = ["sh", "bash", "dash", "zsh", "eval"];
+const SHELLS: [&str; 6] = ["sh", "bash", "dash", "zsh", "eval", "trap"];
+
+/// With these options of bash, wildcards match more files.
+const WILDCARD_OPTIONS: [&str; 4] = ["dotglob", "extglob", "globstar", "nocaseglob"];
+
+const INNER_DEPTH_MAX: usize = 4;
 
 /// Where a text stands in its command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,17 @@ pub(super) struct Mention {
     /// The directory of its command, from that of the line. `None` if it is unknown.
     pub directory: Option<PathBuf>,
     pub origin: Origin,
+    pub verb: Verb,
+}
+
+/// What the command is known to do with its arguments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    /// `rm`
+    Remove,
+    /// `mkdir` without `-p`, which fails if the directory exists.
+    MakeNew,
+    Unknown,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,17 +77,31 @@ pub(super) struct Reading {
     pub merges_errors: bool,
     pub runs_make: bool,
     pub leaves_process: bool,
+    pub has_wildcard: bool,
+    pub widens_wildcards: bool,
+    /// `set -C`: `>` fails if its file exists.
+    pub has_noclobber: bool,
+}
+
+impl Reading {
+    /// Notes a word of `set`, of `shopt` or of the shell's command line.
+    pub fn note_option(&mut self, word: &str) {
+        self.widens_wildcards |= WILDCARD_OPTIONS.contains(&word);
+        self.has_noclobber |= word == "noclobber" || (word.starts_with('-') && word.contains('C'));
+    }
 }
 
 struct Reader<'a> {
     here: &'a Path,
     reading: Reading,
     scope: Scope,
+    /// The number of shells around this line.
+    depth: usize,
 }
 
 /// `values` has the variables that the line begins with, and `arguments` begins with `$0`.
 pub(super) fn read(line: &str, arguments: &[String], values: Values, here: &Path) -> Reading {
-    let mut reader = Reader { here, reading: Reading::default(), scope: Scope::new(values, arguments) };
+    let mut reader = Reader { here, reading: Reading::default(), scope: Scope::new(values, arguments), depth: 0 };
     for argument in arguments {
         reader.add(argument.clone().into_bytes(), Role::Other, Origin::SpelledOut);
     }
@@ -99,6 +129,21 @@ fn origin_of(word: &[Part]) -> Origin {
 
 fn text_of(word: &[Part]) -> String {
     String::from_utf8_lossy(&literal(word).unwrap_or_default()).into_owned()
+}
+
+/// The letters of a word, without what is substituted in it.
+fn letters_of(word: &[Part]) -> String {
+    let letters = word.iter().map(|part| if let Part::Letter(letter) = part { letter.byte } else { b' ' });
+    String::from_utf8_lossy(&Vec::from_iter(letters)).into_owned()
+}
+
+fn verb_of(program: &str, arguments: &[&Word]) -> Verb {
+    let makes_parents = |word: &&Word| text_of(word).starts_with('-') && text_of(word).contains('p');
+    match program.rsplit('/').next() {
+        Some("rm" | "unlink") => Verb::Remove,
+        Some("mkdir") if !arguments.iter().any(makes_parents) => Verb::MakeNew,
+        _ => Verb::Unknown,
+    }
 }
 
 fn path_of(text: Vec<u8>) -> PathBuf {
@@ -137,7 +182,12 @@ impl Reader<'_> {
                     }
                 }
                 Token::Operator(operator) => {
+                    // Such a command runs in a shell of its own.
+                    let outer = ["|", "|&", "&"].contains(operator).then(|| self.scope.clone());
                     self.command(&std::mem::take(&mut command));
+                    if let Some(outer) = outer {
+                        self.scope = outer;
+                    }
                     self.scope.pass_operator(operator);
                     self.reading.merges_errors |= *operator == "|&";
                     self.reading.leaves_process |= *operator == "&";
@@ -204,8 +254,13 @@ impl Reader<'_> {
 
     fn program(&mut self, name: &str, program: &Word, arguments: &[&Word]) {
         self.mention(program, Role::Program);
+        let verb = verb_of(name, arguments);
         for argument in arguments {
-            self.mention(argument, Role::Argument);
+            let count = self.mention(argument, Role::Argument).map_or(0, |texts| texts.len());
+            self.reading.mentions.iter_mut().rev().take(count).for_each(|mention| mention.verb = verb);
+        }
+        if name == "set" || name == "shopt" {
+            arguments.iter().for_each(|word| self.reading.note_option(&text_of(word)));
         }
         if name == "shift" || (name == "set" && arguments.iter().any(|word| is_keyword(word, "--"))) {
             self.scope.forget_arguments();
@@ -214,10 +269,15 @@ impl Reader<'_> {
 
     /// Quoted text stays one word. But an inner shell, as in `sh -c 'echo $A'`, needs its variables too.
     fn inner_lines(&mut self, words: &[&Word]) {
+        if self.depth >= INNER_DEPTH_MAX {
+            return;
+        }
         let given = BTreeSet::from_iter(words.iter().filter_map(|word| assignment(word)).map(|(name, _)| name));
-        for line in words.iter().map(|word| text_of(word)).filter(|text| text.contains('$')) {
-            let inner = read(&line, &[], Values::new(), self.here);
-            inner.expanded.difference(&given).for_each(|name| self.expand(name));
+        for line in words.iter().map(|word| letters_of(word)).filter(|text| text.contains('$')) {
+            let scope = Scope::new(Values::new(), &[]);
+            let mut inner = Reader { here: self.here, reading: Reading::default(), scope, depth: self.depth + 1 };
+            inner.read(&words::tokens(line.as_bytes()));
+            inner.reading.expanded.difference(&given).for_each(|name| self.expand(name));
         }
     }
 
@@ -267,6 +327,7 @@ impl Reader<'_> {
     fn mention(&mut self, word: &[Part], role: Role) -> Option<Vec<Vec<u8>>> {
         self.substitute(word);
         let fields = expansion::fields(word, self.scope.values())?;
+        self.reading.has_wildcard |= role != Role::Program && fields.iter().any(|field| expansion::has_wildcard(field));
         let texts: Vec<Vec<u8>> = if matches!(role, Role::Overwritten | Role::Appended) {
             fields.iter().map(|field| expansion::text(field)).collect()
         } else {
@@ -281,7 +342,7 @@ impl Reader<'_> {
 
     fn add(&mut self, text: Vec<u8>, role: Role, origin: Origin) {
         let directory = self.scope.directory().map(Path::to_owned);
-        self.reading.mentions.push(Mention { text: path_of(text), role, directory, origin });
+        self.reading.mentions.push(Mention { text: path_of(text), role, directory, origin, verb: Verb::Unknown });
     }
 
     /// Reads the variables and commands inside a word.

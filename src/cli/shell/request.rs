@@ -62,14 +62,19 @@ impl Request {
         let text = if around.make.is_some() { make::without_prefixes(&line.text) } else { line.text.clone() };
         let mut passed = variables::passed(&options.variables, &around.exported)?;
         let values = passed.iter().map(|(name, value)| (name.clone(), vec![value.clone().into_bytes()])).collect();
-        let reading = reading::read(&text, &line.arguments, values, here);
+        let mut reading = reading::read(&text, &line.arguments, values, here);
+        line.shell.iter().for_each(|flag| reading.note_option(flag));
+        if reading.widens_wildcards && reading.has_wildcard && options.inputs.is_empty() {
+            return Err(Failure::usage("the line changes what wildcards match, so its files are not known")
+                .hint("send the directory that they search with --in"));
+        }
         variables::complete(&mut passed, &reading, &around.exported, &around.of_job, around.make.as_ref())?;
         let mut names = Names::of_options(&options.inputs, &options.results, here)?;
         for mention in &reading.mentions {
             names.add(mention, around.terms.is_trusted, here)?;
         }
         let selection = Selection::of(&names, options.job.excluded(), here)?;
-        let snapshot = Snapshot::new(selection, &names, now);
+        let snapshot = Snapshot::new(selection, &names, reading.has_noclobber, now);
         let archive = pack(&snapshot, &names, &around.input)?;
         let script = script(&command(line, &text, &reading, around), &passed, around)?;
         let withholds_input = matches!(around.input, Input::Withheld);

@@ -98,21 +98,23 @@ impl<'a> Rights<'a> {
         Ok(named)
     }
 
-    /// Fails if a stranger has cut or rewritten a target of `>>`. The files here must be those that were sent.
+    /// Fails if a stranger has done more to a target of `>>` than to lengthen it. The files here must be those that were sent.
     pub fn check_appended(&self, changes: &[Change]) -> Result<(), Failure> {
-        for change in changes.iter().filter(|change| self.appended.contains(&change.place)) {
-            let may_replace = self.terms.is_trusted
-                || self.overwritten.contains(&change.place)
-                || covers(&self.results, &change.place);
-            if let Edit::Write(file) = &change.edit
-                && !may_replace
-                && change.local.exists()
-                && !begins_with(file, &change.local)
-            {
-                return Err(self.ungranted(change, "has lost text, although the line appends to it"));
+        let may_replace =
+            |place| self.terms.is_trusted || self.overwritten.contains(place) || covers(&self.results, place);
+        for change in changes.iter().filter(|it| self.appended.contains(&it.place) && !may_replace(&it.place)) {
+            let Ok(old) = change.local.metadata() else { continue };
+            let keeps_text = !matches!(&change.edit, Edit::Write(file) if !begins_with(file, &change.local));
+            let keeps_mode = change.mode.is_none_or(|mode| mode == old.mode() & 0o777);
+            if !keeps_text || !keeps_mode || matches!(change.time, Some(When::At(_))) {
+                return Err(self.ungranted(change, "was changed in another way than by appending"));
             }
         }
         Ok(())
+    }
+
+    pub fn is_target(&self, place: &Path) -> bool {
+        self.overwritten.contains(place) || self.appended.contains(place)
     }
 
     fn is_touched_directory(&self, change: &Change) -> bool {
@@ -160,7 +162,7 @@ impl<'a> Rights<'a> {
         let place = &change.place;
         let sent = self.view.entries.get(place);
         let is_argument = self.arguments.contains(place);
-        let is_target = self.overwritten.contains(place) || self.appended.contains(place);
+        let is_target = self.is_target(place);
         match &change.edit {
             Edit::MakeDirectory => {
                 let is_above = |places: &BTreeSet<PathBuf>| has_below(places, place) && !places.contains(place);

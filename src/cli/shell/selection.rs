@@ -51,8 +51,11 @@ impl Selection {
         let is_secret = is_private(name) || is_private(end.strip_prefix(here).unwrap_or(&end));
         if is_secret || !tree.private.is_empty() || !(end.is_file() || end.is_dir()) {
             return "it is private or no regular file, so run this line with a local shell".to_owned();
-        } else if name.file_name().is_some() && !tree.entries.contains_key(name) {
-            return format!("send it with the line !/{} at the end of .ciroignore, and without --exclude", shown(name));
+        } else if let Some(excluded) = self.first_excluded(name) {
+            return format!(
+                "send it with the line !/{} at the end of .ciroignore, and without --exclude",
+                shown(excluded)
+            );
         }
         let option = format!("--in {}", quoted(&shown(name)));
         match self.ignored_by_git.iter().find(|ignored| name.starts_with(ignored)) {
@@ -61,6 +64,15 @@ impl Selection {
             }
             None => format!("send it with {option}"),
         }
+    }
+
+    /// The name, or the directory above it, that even `--in` does not send.
+    fn first_excluded<'a>(&self, name: &'a Path) -> Option<&'a Path> {
+        let is_excluded = |path: &&Path| {
+            let tree = Tree::of_names(self.view.here(), &[], &[&path.to_path_buf()], &self.excluded);
+            path.file_name().is_some() && tree.is_ok_and(|tree| !tree.entries.contains_key(*path))
+        };
+        name.ancestors().take_while(is_excluded).last()
     }
 
     fn check(&self, names: &Names) -> Result<(), Failure> {

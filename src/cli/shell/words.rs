@@ -196,6 +196,8 @@ impl<'a> Lexer<'a> {
             if self.skip("'") {
                 word.extend(self.take_while(|byte| *byte != b'\'').iter().map(|byte| letter(*byte, true)));
                 self.skip("'");
+            } else if self.depth < DEPTH_MAX && self.skip("$'") {
+                word.extend(self.with_escapes());
             } else if self.skip("\"") {
                 word.extend(self.in_quotes(Some(b'"')));
             } else if self.skip("\\") {
@@ -203,6 +205,15 @@ impl<'a> Lexer<'a> {
             } else {
                 word.extend(self.part(false));
             }
+        }
+        word
+    }
+
+    /// Reads from after `$'`, where a backslash can escape the quote.
+    fn with_escapes(&mut self) -> Word {
+        let mut word = Word::new();
+        while let Some(byte) = self.next().filter(|byte| *byte != b'\'') {
+            word.extend(if byte == b'\\' { self.next() } else { Some(byte) }.map(|byte| letter(byte, true)));
         }
         word
     }

@@ -3,23 +3,25 @@
 //! Invariants
 //!
 //! * All new files are written beside their places before the first is renamed, so a full disk changes nothing.
+//! * A file that has only grown, and the target of `>`, are written in place, because others may have them open. Every
+//!   other file is replaced at once, and keeps its owner and its ACL if this user may give them.
 //! * A file is deleted only when all new ones are on the disk, since one of them may be its copy.
 //! * The line's outputs keep the order of their times.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
-use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::io::{self, Seek as _, SeekFrom};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use ciro_base::files::parent;
-use nix::fcntl::AT_FDCWD;
+use nix::fcntl::{AT_FDCWD, OFlag};
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{AccessFlags, eaccess, geteuid};
 use tempfile::TempPath;
 
-use super::changes::{Change, Edit, When};
+use super::changes::{Change, Edit, When, begins_with};
 use super::view::{SECOND, Time, time_of};
 use crate::error::{Failure, cannot};
 
@@ -38,22 +40,33 @@ struct Writer<'a> {
     removes: bool,
     /// The directories that are removed again unless all succeeds.
     made: Vec<PathBuf>,
-    staged: Vec<(TempPath, &'a Path)>,
+    staged: Vec<Staged<'a>>,
 }
 
-pub(super) fn write(changes: &[Change], newest: Time) -> Result<(), Failure> {
+/// A new entry beside its place.
+struct Staged<'a> {
+    copy: TempPath,
+    change: &'a Change,
+    /// If the file is written in place: how many of its bytes stay.
+    in_place: Option<u64>,
+}
+
+/// `is_target` says whether the line writes into the file that is at a place.
+pub(super) fn write(changes: &[Change], newest: Time, is_target: &dyn Fn(&Path) -> bool) -> Result<(), Failure> {
     let during = changes.iter().filter_map(|it| if let Some(When::During(time)) = it.time { Some(time) } else { None });
     let order = BTreeSet::from_iter(during).into_iter().rev().collect();
     let removes = changes.iter().any(|change| change.edit == Edit::Remove);
     let mut writer = Writer { changes, newest, order, removes, made: vec![], staged: vec![] };
     for change in changes {
-        writer.prepare(change).map_err(|error| cannot("write", &change.local, &error).hint("nothing was written"))?;
+        writer
+            .prepare(change, is_target(&change.place))
+            .map_err(|error| cannot("write", &change.local, &error).hint("nothing was written"))?;
     }
     writer.commit().map_err(|failure| failure.hint("other files of the line may have been written"))
 }
 
 impl<'a> Writer<'a> {
-    fn prepare(&mut self, change: &'a Change) -> io::Result<()> {
+    fn prepare(&mut self, change: &'a Change, is_target: bool) -> io::Result<()> {
         let beside = parent(&change.local);
         let mut temporary = tempfile::Builder::new();
         temporary.prefix(".ciro-");
@@ -66,11 +79,12 @@ impl<'a> Writer<'a> {
                 let copy = temporary.tempfile_in(beside)?;
                 self.fill(copy.as_file(), bytes, change)?;
                 self.set_attributes(copy.path(), change)?;
-                self.staged.push((copy.into_temp_path(), &change.local));
+                let in_place = kept_bytes(&change.local, bytes, is_target)?;
+                self.staged.push(Staged { copy: copy.into_temp_path(), change, in_place });
             }
             Edit::MakeLink(text) => {
                 let link = temporary.make_in(beside, |path| std::os::unix::fs::symlink(text, path))?;
-                self.staged.push((link.into_temp_path(), &change.local));
+                self.staged.push(Staged { copy: link.into_temp_path(), change, in_place: None });
             }
             Edit::Remove => eaccess(beside, AccessFlags::W_OK)?,
             Edit::Adjust => check_adjustable(change)?,
@@ -84,14 +98,18 @@ impl<'a> Writer<'a> {
         if let Some(old) = change.local.symlink_metadata().ok().filter(fs::Metadata::is_file) {
             let _ = std::os::unix::fs::fchown(copy, None, Some(old.gid()));
             let _ = std::os::unix::fs::fchown(copy, Some(old.uid()), None);
+            let _ = copy_extended_attributes(&change.local, copy);
         }
         if self.removes { copy.sync_all() } else { Ok(()) }
     }
 
     fn commit(&mut self) -> Result<(), Failure> {
         self.made.clear();
-        for (copy, place) in self.staged.drain(..) {
-            copy.persist(place).map_err(|failed| cannot("write", place, &failed.error))?;
+        for Staged { copy, change, in_place } in std::mem::take(&mut self.staged) {
+            // If the disk is too full for that, the copy still has all bytes.
+            if in_place.is_none_or(|kept| self.write_in_place(&copy, change, kept).is_err()) {
+                copy.persist(&change.local).map_err(|failed| cannot("write", &change.local, &failed.error))?;
+            }
         }
         // A directory comes after its entries.
         for change in self.changes.iter().rev() {
@@ -108,6 +126,20 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    fn write_in_place(&self, copy: &Path, change: &Change, kept: u64) -> io::Result<()> {
+        let mut from = File::open(copy)?;
+        let mut to = File::options().append(true).custom_flags(OFlag::O_NOFOLLOW.bits()).open(&change.local)?;
+        from.seek(SeekFrom::Start(kept))?;
+        if kept == 0 {
+            to.set_len(0)?;
+        }
+        io::copy(&mut from, &mut to)?;
+        if self.removes {
+            to.sync_all()?;
+        }
+        self.set_attributes(&change.local, change)
+    }
+
     fn set_attributes(&self, path: &Path, change: &Change) -> io::Result<()> {
         let about = path.symlink_metadata()?;
         if let Some(mode) = change.mode.filter(|mode| *mode != about.mode() & 0o777) {
@@ -120,9 +152,7 @@ impl<'a> Writer<'a> {
             None => return Ok(()),
             Some(When::At(time)) => spec_of(time),
             // Only the owner may choose a time, and other lines change a directory too.
-            Some(When::During(_)) if about.is_dir() || change.edit == Edit::Adjust && !is_own(&about) => {
-                TimeSpec::UTIME_NOW
-            }
+            Some(When::During(_)) if about.is_dir() || !is_own(&about) => TimeSpec::UTIME_NOW,
             Some(When::During(time)) => spec_of(self.newest - self.order.partition_point(|it| *it > time) as Time),
         };
         Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
@@ -136,6 +166,31 @@ impl Drop for Writer<'_> {
             let _ = fs::remove_dir(directory);
         }
     }
+}
+
+/// `None` if the file is to be replaced. It fails for a target that this user may not write.
+fn kept_bytes(local: &Path, new: &Path, is_target: bool) -> io::Result<Option<u64>> {
+    let Some(old) = local.symlink_metadata().ok().filter(|old| old.is_file() && old.nlink() == 1) else {
+        return Ok(None);
+    };
+    let is_writable = eaccess(local, AccessFlags::W_OK);
+    if is_target {
+        is_writable?;
+    }
+    let has_grown = is_writable.is_ok() && begins_with(new, local);
+    Ok(if has_grown { Some(old.len()) } else { is_target.then_some(0) })
+}
+
+/// These hold the ACL. Without it, the file's group would get the rights of the ACL's mask.
+fn copy_extended_attributes(from: &Path, to: &File) -> io::Result<()> {
+    let (mut names, mut value) = (vec![0; 64 << 10], vec![0; 64 << 10]);
+    let length = rustix::fs::llistxattr(from, &mut names[..])?;
+    let is_copied = |name: &&[u8]| name.starts_with(b"user.") || name.starts_with(b"system.");
+    for name in names[..length].split(|byte| *byte == 0).filter(is_copied) {
+        let length = rustix::fs::lgetxattr(from, name, &mut value[..])?;
+        rustix::fs::fsetxattr(to, name, &value[..length], rustix::fs::XattrFlags::empty())?;
+    }
+    Ok(())
 }
 
 fn check_adjustable(change: &Change) -> io::Result<()> {

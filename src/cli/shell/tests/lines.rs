@@ -46,6 +46,7 @@ fn a_file_travels_only_if_the_line_spells_it_out() {
         ("cat ${name:-a} ${name%b}", "a"),
         ("cat c[[:digit:]] '*'", "c1 c2"),
         ("cat ?", "a b é"),
+        ("cat [^a]", "a b é"),
         ("ls -d t*/ a*/", "test/t"),
         ("cut -d. -f1 a; sh -c 'cat b'; echo \"a b\" # c1", "a"),
         ("test -e a && . ./b", "a b"),
@@ -59,6 +60,7 @@ fn a_file_travels_only_if_the_line_spells_it_out() {
     assert_eq!(sent(&project, "--out .", "true"), "");
     assert_refused(&project, "", "cc -Iinc", "--in inc");
     assert_refused(&project, "", "for n in c; do rm -f ${n}1; done", "--in c1");
+    assert_refused(&project, "--strict", "shopt -s globstar; cat **/t", "--in");
     assert_refused(&project, "", "cd test && cat ../../a", "cannot find");
 }
 
@@ -79,6 +81,10 @@ fn a_variable_that_is_exported_here_is_passed_or_refused() {
         "cat <<END\n$SEED\nEND",
         "sh -c 'echo $SEED'",
         "printenv SEED",
+        "y=1; sh -c \"echo \\$SEED $y\"",
+        "trap 'echo $SEED' EXIT",
+        "SEED=1 | cat; echo $SEED",
+        "echo $'it\\'s' $SEED",
     ] {
         assert_refused(&project, "", line, "--var SEED");
     }
@@ -141,6 +147,42 @@ fn nothing_is_replaced_or_deleted_that_the_line_has_not_seen() {
     project.locally("chmod 600 log");
     project.remotely("--exclude log", "echo new >log").unwrap();
     assert_eq!(project.locally("cat log; stat -c %a log"), "new\n600\n");
+}
+
+#[test]
+fn a_file_is_deleted_only_if_a_copy_comes_back_or_the_line_removes_it_by_name() {
+    let setup = "mkdir d; echo 1 >a; echo 2 | tee d/b same >d/c; touch -d @5 same; ln -s \"$PWD/a\" d/absolute";
+    for line in ["rm a; mv d/b c", "mv d/b same", "for n in b c; do rm -f d/$n; done", "rm -r d"] {
+        let project = Project::new(setup);
+        project.remotely(ALL, line).unwrap_or_else(|failure| panic!("{line}: {failure}"));
+        assert!(!project.here.join("d/b").exists(), "{line}");
+    }
+    let project = Project::new(setup);
+    assert_refused(&project, ALL, "HOME=$(dirname \"$PWD\")/..; mv a ~/", "does not name it after rm");
+    assert_refused(&project, ALL, "HOME=$(dirname \"$PWD\")/..; cp a ~/ && rm a", "would stay on the worker");
+    assert_refused(&project, ALL, "find d -name b -delete", "does not name it after rm");
+    assert_refused(&project, ALL, "tar cf d.tar d && rm -r d", "the worker's text");
+}
+
+#[test]
+fn a_file_that_others_have_open_is_written_in_place() {
+    let project = Project::new("echo 1 | tee log grown >out");
+    let inodes = project.locally("stat -c %i log grown out");
+    project.remotely("--trusted", "echo 2 >>log; echo 2 | tee -a grown >out").unwrap();
+    assert_eq!(project.locally("stat -c %i log grown out; cat log grown out"), format!("{inodes}1\n2\n1\n2\n2\n"));
+}
+
+#[test]
+fn what_would_fail_or_differ_here_is_refused() {
+    let project = Project::new("mkdir d; mkdir -m 1755 sticky; echo old | tee log >x.out; echo 'chmod 0 log' >e.sh");
+    assert_refused(&project, "--exclude x.out", "set -C; echo new >x.out", "was not sent");
+    assert_refused(&project, "--trusted", "chmod g+s d", "setgid");
+    assert_refused(&project, "--trusted", "chmod -t sticky", "sticky bit");
+    assert_refused(&project, "", "sh e.sh >>log", "another way than by appending");
+    project.locally("touch d/x");
+    assert_refused(&project, "--exclude d", "sh -c 'cat d/x'", "!/d at the end");
+    let requests = ["mkdir lock", "mkdir lock", "mkdir -p lock"].map(|line| project.request("", line).unwrap());
+    assert_eq!(requests.each_ref().map(|request| take(request, &run_honestly(request)).is_ok()), [true, false, true]);
 }
 
 #[test]
