@@ -92,12 +92,9 @@ fn current_umask() -> u32 {
 
 async fn run(options: &Options, line: &Line, umask: u32) -> Result<u8, Failure> {
     let client = options.remote.client()?;
+    let (request, prepared) = prepare(options, line, umask, &client).await?;
+    // Until now a signal ends the process. From now on it waits for the job's id.
     let mut signals = Signals::new()?;
-    let (request, prepared) = tokio::select! {
-        prepared = prepare(options, line, umask, &client) => prepared?,
-        code = signals.next() => return Ok(code),
-    };
-    // A signal waits for the job's id.
     let job = prepared.send(&client).await?;
     let id = output::cell(&job["id"]);
     let ended = tokio::select! {
@@ -176,13 +173,21 @@ fn print(path: &Path) -> Result<(), Failure> {
     output::bytes(&[])
 }
 
+/// As under `nohup`.
+fn is_hangup_ignored() -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & 1 == 1)
+}
+
 /// A signal that arrives while nobody waits is kept.
 struct Signals(Vec<(SignalKind, Signal)>);
 
 impl Signals {
     fn new() -> std::io::Result<Self> {
-        let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
-        kinds.into_iter().map(|kind| Ok((kind, signal(kind)?))).collect::<Result<_, _>>().map(Self)
+        let hangup = (!is_hangup_ignored()).then(SignalKind::hangup);
+        let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
+        kinds.map(|kind| Ok((kind, signal(kind)?))).collect::<Result<_, _>>().map(Self)
     }
 
     /// The exit code that a shell would report.

@@ -56,9 +56,9 @@ fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), 
     let changes = changes::find(view, report, listings)?;
     let rights = Rights::new(&request.names, view, request.terms);
     let changes = rights.allowed(changes)?;
-    let changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
+    let mut changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
     rights.check_appended(&changes)?;
-    deletions::check(&changes, &request.names, view)?;
+    deletions::check(&mut changes, &request.names, request.reading.may_copy, view)?;
     let removed = deletions::removed_by_name(&request.names, view);
     let keeps_file = |place: &Path| rights.is_target(place) && !removed.contains(place);
     writing::write(&changes, snapshot.time_of_outputs(&changes, now), &keeps_file)

@@ -8,6 +8,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use nix::unistd::{AccessFlags, eaccess};
 use sha2::{Digest as _, Sha256};
 
 use super::parcel::{HARD_LINKS, INPUT, NEWEST};
@@ -25,6 +26,8 @@ pub(super) struct Change {
     /// `None`: it stays.
     pub mode: Option<u32>,
     pub time: Option<When>,
+    /// The local file that already has the new bytes, and is removed.
+    pub renamed_from: Option<PathBuf>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -121,7 +124,7 @@ impl Comparison<'_> {
         if place == Path::new(TREE) && edit != Edit::Adjust || is_root && !self.view.entries.contains_key(place) {
             return Err(outside());
         }
-        Ok(Change { place: place.to_owned(), local, edit, mode: None, time: None })
+        Ok(Change { place: place.to_owned(), local, edit, mode: None, time: None, renamed_from: None })
     }
 
     fn edit(&self, place: &Path, listed: &Listed, sent: Option<&Entry>) -> Result<Edit, Failure> {
@@ -132,7 +135,7 @@ impl Comparison<'_> {
         match listed.kind {
             EntryKind::Special => refuse("is a pipe, a socket or a device"),
             EntryKind::Directory => Ok(if sent.is_some() { Edit::Adjust } else { Edit::MakeDirectory }),
-            EntryKind::File => self.edit_of_file(place, sent),
+            EntryKind::File => self.edit_of_file(place, listed, sent),
             EntryKind::Link => {
                 let text = self.listings.link_texts.get(place).ok_or_else(report::incomplete)?;
                 let old_text = sent.and_then(|sent| sent.link.as_ref()).map(|link| link.text.as_os_str());
@@ -145,15 +148,24 @@ impl Comparison<'_> {
         }
     }
 
-    /// The runner also returns unchanged files whose names `md5sum` must escape.
-    fn edit_of_file(&self, place: &Path, sent: Option<&Entry>) -> Result<Edit, Failure> {
-        let old = sent.filter(|sent| sent.about.is_file());
-        let Some(file) = self.report.file(place) else {
-            return old.map(|_| Edit::Adjust).ok_or_else(report::incomplete);
+    /// The runner also returns unchanged files whose names `sha256sum` must escape.
+    fn edit_of_file(&self, place: &Path, listed: &Listed, sent: Option<&Entry>) -> Result<Edit, Failure> {
+        let old = sent.filter(|sent| sent.about.is_file()).zip(self.view.local(place));
+        let Some((old, local)) = old else {
+            return self.report.file(place).map(Edit::Write).ok_or_else(report::incomplete);
         };
-        let has_old_length = old.is_some_and(|old| file.metadata().is_ok_and(|new| new.len() == old.about.len()));
-        let is_equal = has_old_length && self.view.local(place).is_some_and(|local| begins_with(&file, &local));
-        Ok(if is_equal { Edit::Adjust } else { Edit::Write(file) })
+        let is_equal =
+            |file: &PathBuf| file.metadata().is_ok_and(|new| new.len() == old.about.len()) && begins_with(file, &local);
+        match self.report.file(place).filter(|file| !is_equal(file)) {
+            // Only root can write every file, so the line may have failed here.
+            Some(_) if listed.user == 0 && eaccess(&local, AccessFlags::W_OK).is_err() => {
+                Err(refusal(&self.view.shown(place), "is read-only here, and the worker is root", "make it writable"))
+            }
+            Some(file) => Ok(Edit::Write(file)),
+            // Another file with the same bytes has replaced a hard link.
+            None if old.about.nlink() > 1 && listed.names == 1 => Ok(Edit::Write(local)),
+            None => Ok(Edit::Adjust),
+        }
     }
 
     fn check(&self, place: &Path, listed: &Listed, before: Option<&Listed>, edit: &Edit) -> Result<(), Failure> {

@@ -25,7 +25,7 @@ pub(super) struct Snapshot {
     pub taken_at: Time,
     /// The places that the line names.
     named: BTreeSet<PathBuf>,
-    /// The places of `mkdir` without `-p`.
+    /// The places at which the line would not have made a directory if it had found one.
     must_be_new: BTreeSet<PathBuf>,
     /// The files that were not sent, and that the line only overwrites.
     overwritten: BTreeMap<PathBuf, Metadata>,
@@ -45,8 +45,13 @@ impl Snapshot {
         let about = |place: &PathBuf| view.local(place)?.symlink_metadata().ok();
         let existing = unsent.filter_map(|place| Some((place.clone(), about(place)?)));
         let overwritten = existing.filter(|(_, about)| about.is_file() && about.nlink() == 1).collect();
-        let made = names.of_line.iter().filter(|name| name.verb == Verb::MakeNew);
-        let must_be_new = made.map(|name| view.route(&name.path).end).collect();
+        let places_with = |is_made: bool| {
+            let names = names.of_line.iter().filter(move |name| (name.verb == Verb::MakeNew) == is_made);
+            BTreeSet::from_iter(names.map(|name| view.route(&name.path).end))
+        };
+        let is_left_out = |place: &&PathBuf| !view.entries.contains_key(*place) && about(place).is_some();
+        let mut must_be_new = &places_with(true) - &places_with(false);
+        must_be_new.extend(named.iter().filter(is_left_out).cloned());
         Self { selection, taken_at, named, must_be_new, overwritten }
     }
 
@@ -88,7 +93,9 @@ impl Snapshot {
                     change.mode = change.mode.map(|mode| if mode == usual_mode { now.mode() & 0o777 } else { mode });
                 }
                 (Some(sent), Some(now)) if sent.about.is_dir() && now.is_dir() => {
-                    self.check_emptied(&change, &removed)?
+                    self.check_emptied(&change, &removed)?;
+                    // Another line has changed it later.
+                    change.time = change.time.filter(|_| time_of(&now) == time_of(&sent.about));
                 }
                 (Some(sent), Some(now)) if is_same_version(&sent.about, &now) => {}
                 (Some(_), _) => return Err(self.changed_here(&change.place)),

@@ -1,43 +1,49 @@
 //! Decides whether a file that is gone on the worker may be deleted here.
 //!
-//! The line may have moved it to a path of the worker, or may have deleted it for lack of a file that was not sent. So a
-//! file is deleted only if its bytes come back under another name, or if the line itself names it after `rm` and can have
-//! left no copy on the worker.
+//! The line may have moved or copied it to a path of the worker, or may have deleted it for lack of a file that was not
+//! sent. So a file is deleted only if its bytes come back under another name, or if the line names it after `rm` and runs
+//! nothing that could copy it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-use super::changes::{Change, Edit, LOCAL_SHELL, refusal};
-use super::names::{Names, shown};
+use super::changes::{Change, Edit, LOCAL_SHELL, When, refusal};
+use super::names::Names;
 use super::reading::Verb;
-use super::view::View;
+use super::view::{View, time_of};
 use crate::error::Failure;
 
-pub(super) fn check(changes: &[Change], names: &Names, view: &View) -> Result<(), Failure> {
-    let gone = Vec::from_iter(changes.iter().filter(|change| change.edit == Edit::Remove && !is_directory(change)));
+/// Also notes the files that were only renamed. `may_copy` is that of the line's reading.
+pub(super) fn check(changes: &mut [Change], names: &Names, may_copy: bool, view: &View) -> Result<(), Failure> {
+    let gone = changes.iter().filter(|change| change.edit == Edit::Remove && !is_directory(change));
+    let gone = Vec::from_iter(gone.map(|change| (change.place.clone(), change.local.clone())));
     let removed = removed_by_name(names, view);
-    let copies = contents_that_stay(changes, &gone);
-    let writes = changes.iter().any(|change| matches!(change.edit, Edit::Write(_)));
-    for change in gone {
-        let link = view.entries.get(&change.place).and_then(|sent| sent.link.as_ref());
-        let why = match names.written_on_worker() {
-            _ if content(&change.local).is_some_and(|content| copies.contains(&content)) => continue,
-            _ if !change.place.ancestors().any(|above| removed.contains(above)) => {
-                "was deleted, but the line does not name it after rm".to_owned()
+    let copies = copies_among(changes, &gone);
+    for (place, local) in gone {
+        match content(&local).and_then(|content| copies.get(&content)) {
+            Some(copies) => note_rename(changes, copies, local),
+            None if !may_copy && place.ancestors().any(|above| removed.contains(above)) => {}
+            None => {
+                let fix = format!("delete it in a line that runs only rm, or {LOCAL_SHELL}");
+                return Err(refusal(&view.shown(&place), "was deleted, and no copy of it has come back", &fix));
             }
-            Some(path) => format!("was deleted, and a copy at {} would stay on the worker", shown(path)),
-            None if writes && link.is_some_and(|link| change.local.read_link().is_ok_and(|text| text != link.text)) => {
-                "was deleted, and a copy of this link would have the worker's text".to_owned()
-            }
-            None => continue,
-        };
-        return Err(refusal(&view.shown(&change.place), &why, LOCAL_SHELL));
+        }
     }
     Ok(())
+}
+
+/// A copy that has the time of the old file is that file. Programs may have it open, so it is renamed here too.
+fn note_rename(changes: &mut [Change], copies: &[usize], old: PathBuf) {
+    let time = old.symlink_metadata().ok().map(|about| When::At(time_of(&about)));
+    let is_same =
+        |change: &Change| matches!(change.edit, Edit::Write(_)) && change.time == time && change.renamed_from.is_none();
+    if let Some(at) = copies.iter().find(|at| is_same(&changes[**at])) {
+        changes[*at].renamed_from = Some(old);
+    }
 }
 
 /// The places that the line names after `rm`.
@@ -65,16 +71,22 @@ fn content(path: &Path) -> Option<Content> {
     Some(Content::File(hash.finalize().into()))
 }
 
-/// Those of the changed entries that may be copies of the ones that are gone.
-fn contents_that_stay(changes: &[Change], gone: &[&Change]) -> BTreeSet<Content> {
+/// The numbers of the changes that may be copies of the entries that are gone, by their contents.
+fn copies_among(changes: &[Change], gone: &[(PathBuf, PathBuf)]) -> BTreeMap<Content, Vec<usize>> {
     let size = |path: &Path| path.symlink_metadata().ok().filter(|about| about.is_file()).map(|about| about.len());
-    let sizes = BTreeSet::from_iter(gone.iter().filter_map(|change| size(&change.local)));
+    let sizes = BTreeSet::from_iter(gone.iter().filter_map(|(_, local)| size(local)));
     let of_file = |path: &Path| size(path).filter(|size| sizes.contains(size)).and_then(|_| content(path));
-    let staying = changes.iter().filter_map(|change| match &change.edit {
-        Edit::Write(file) => of_file(file),
-        Edit::Adjust => of_file(&change.local),
-        Edit::MakeLink(text) => Some(Content::Link(text.clone())),
-        Edit::Remove | Edit::MakeDirectory => None,
-    });
-    staying.collect()
+    let mut copies = BTreeMap::<_, Vec<_>>::new();
+    for (at, change) in changes.iter().enumerate() {
+        let content = match &change.edit {
+            Edit::Write(file) => of_file(file),
+            Edit::Adjust => of_file(&change.local),
+            Edit::MakeLink(text) => Some(Content::Link(text.clone())),
+            Edit::Remove | Edit::MakeDirectory => None,
+        };
+        if let Some(content) = content {
+            copies.entry(content).or_default().push(at);
+        }
+    }
+    copies
 }

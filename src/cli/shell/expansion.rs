@@ -170,7 +170,14 @@ fn pattern(part: &[Letter]) -> String {
         bytes.push(letter.byte);
     }
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    CLASSES.iter().fold(text, |text, (class, range)| text.replace(class, range))
+    let text = CLASSES.iter().fold(text, |text, (class, range)| text.replace(class, range));
+    // A set with another class, or with a quoted sign of sets, may match more than it does in the shell.
+    let is_odd = text.contains("[:") || part.iter().any(|letter| letter.is_quoted && b"-]!^".contains(&letter.byte));
+    let has_set = part.iter().any(|letter| !letter.is_quoted && letter.byte == b'[');
+    match text.find('[').zip(text.rfind(']')).filter(|(start, end)| is_odd && has_set && start < end) {
+        Some((start, end)) => format!("{}*{}", text[..start].trim_end_matches('\\'), &text[end + 1..]),
+        None => text,
+    }
 }
 
 /// `?` is one byte for dash, and one character for bash.

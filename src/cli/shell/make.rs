@@ -2,8 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::PathBuf;
 
+use super::report;
 use super::variables::Environment;
+use super::words::{self, Token, is_unquoted};
 
 /// Make sets these for every recipe.
 const OWN_VARIABLES: [&str; 7] =
@@ -13,6 +16,8 @@ const OWN_VARIABLES: [&str; 7] =
 pub(super) struct Make {
     /// The entries `NAME=VALUE` with which it has started.
     environment: BTreeSet<Vec<u8>>,
+    /// Its arguments, among which may be a makefile.
+    arguments: Vec<PathBuf>,
 }
 
 impl Make {
@@ -21,7 +26,28 @@ impl Make {
         let name = fs::read_to_string(format!("{process}/comm")).ok()?;
         let environment =
             fs::read(format!("{process}/environ")).ok().filter(|_| ["make", "gmake"].contains(&name.trim_end()))?;
-        Some(Self { environment: environment.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect() })
+        let arguments = fs::read_to_string(format!("{process}/cmdline")).unwrap_or_default();
+        Some(Self {
+            environment: environment.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect(),
+            arguments: arguments.split('\0').skip(1).map(PathBuf::from).collect(),
+        })
+    }
+
+    /// Whether the text is a recipe of several lines. It may also be the argument of a `ciro-sh` that a recipe runs.
+    pub fn uses_one_shell(&self, text: &str) -> bool {
+        let tokens = words::tokens(text.as_bytes());
+        let has_prefix = |pair: &[Token]| match pair {
+            [Token::Operator("\n"), Token::Word(word)] => {
+                b"@-+".iter().any(|it| word.first().is_some_and(|first| is_unquoted(first, *it)))
+            }
+            _ => false,
+        };
+        let usual = ["GNUmakefile", "makefile", "Makefile"].map(PathBuf::from);
+        let has_target = |file: &PathBuf| {
+            file.is_file() && report::read(file).split(|byte| *byte == b'\n').any(|line| line.starts_with(b".ONESHELL"))
+        };
+        text.contains('\n')
+            && (tokens.windows(2).any(has_prefix) || usual.iter().chain(&self.arguments).any(has_target))
     }
 
     /// The variables that its Makefile exports, or that its command line sets.

@@ -88,12 +88,6 @@ impl Names {
         self.on_worker.iter().filter(is_left).map(|(path, _)| path)
     }
 
-    /// A path outside the working directory that the line may write.
-    pub fn written_on_worker(&self) -> Option<&PathBuf> {
-        let may_write = |role: &Role| !matches!(role, Role::Program | Role::Other);
-        self.on_worker.iter().find(|(_, roles)| roles.iter().any(may_write)).map(|(path, _)| path)
-    }
-
     fn add_text(&mut self, text: &[u8], role: Role, is_sent: bool, of: &Mention, here: &Path) -> Result<(), Failure> {
         // `$PWD` alone is the worker's.
         if text == b"." && of.origin == Origin::Variable {
@@ -108,6 +102,9 @@ impl Names {
             return Ok(());
         } else if whole.is_absolute() || whole.starts_with("~") {
             self.on_worker.entry(whole).or_default().push(role);
+        } else if of.directory.is_none() && text.starts_with("..") {
+            // After `cd $name`, this may lead back. If it leads out, a file is missing or is written outside.
+            return Ok(());
         } else if let Some(path) = self.locate(&whole, directory, here)? {
             let role = if of.directory.is_some() || role == Role::Program { role } else { Role::Other };
             self.push(Name { path, role, is_sent, gives_rights: of.origin != Origin::Variable, verb: of.verb }, here);

@@ -1,4 +1,4 @@
-//! The line that GNU parallel makes for `--pipe`: a Perl program that starts the shell again for the user's own line.
+//! The line that GNU parallel makes for `--pipe` and `--env`: a Perl program that starts the shell again for the user's own line.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -10,8 +10,9 @@ use crate::error::Failure;
 pub(super) fn is_wrapper_of_parallel(line: &Line) -> bool {
     let Ok(shell) = std::env::var("PARALLEL_SHELL") else { return false };
     let words = words::plain(line.text.as_bytes());
-    let starts_shell = words.windows(2).any(|pair| pair[0] == shell.as_bytes() && pair[1] == b"-c");
-    starts_shell && words.windows(2).any(|pair| pair[0] == b"perl" && pair[1] == b"-e")
+    shell.ends_with("ciro-sh")
+        && line.text.contains(&shell)
+        && words.windows(2).any(|pair| pair[0] == b"perl" && pair[1] == b"-e")
 }
 
 /// Replaces this process by a local shell, so that only the user's line goes to a worker.

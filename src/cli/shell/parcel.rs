@@ -40,7 +40,7 @@ pub(super) fn pack(view: &View, input: Option<&File>, now: Time, to: &File) -> R
     let mut first_names: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
     // A directory comes after its entries, which would change its time and may need more than its mode allows.
     for (place, sent) in view.entries.iter().rev() {
-        let mode = sent.about.mode() & if sent.about.is_dir() { 0o3777 } else { 0o777 };
+        let mode = sent.about.mode() & 0o7777;
         let time = time_of(&sent.about);
         let identity = (sent.about.dev(), sent.about.ino());
         let content = match (&sent.link, first_names.get(&identity)) {

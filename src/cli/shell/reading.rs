@@ -19,6 +19,10 @@ const SHELLS: [&str; 6] = ["sh", "bash", "dash", "zsh", "eval", "trap"];
 /// With these options of bash, wildcards match more files.
 const WILDCARD_OPTIONS: [&str; 4] = ["dotglob", "extglob", "globstar", "nocaseglob"];
 
+/// These cannot put the bytes of a file anywhere, so a line of them leaves no copy on the worker.
+const WITHOUT_COPIES: [&str; 14] =
+    ["rm", "rmdir", "unlink", "mv", "mkdir", "touch", "ls", "echo", "printf", "test", "[", "true", ":", "set"];
+
 const INNER_DEPTH_MAX: usize = 4;
 
 /// Where a text stands in its command.
@@ -77,6 +81,8 @@ pub(super) struct Reading {
     pub merges_errors: bool,
     pub runs_make: bool,
     pub leaves_process: bool,
+    /// Whether the line can read a file, and so can keep its bytes where they do not come back.
+    pub may_copy: bool,
     pub has_wildcard: bool,
     pub widens_wildcards: bool,
     /// `set -C`: `>` fails if its file exists.
@@ -173,6 +179,12 @@ impl Reader<'_> {
                     self.scope.begin_case();
                     command.clear();
                 }
+                Token::Word(word)
+                    if is_keyword(word, "{") && command.len() == 2 && is_keyword(command[0], "function") =>
+                {
+                    self.scope.passes_keyword("{");
+                    command.clear();
+                }
                 Token::Word(word) => command.push(word),
                 Token::Document { text, expanded } => self.document(text, expanded),
                 _ if is_test => {}
@@ -223,6 +235,7 @@ impl Reader<'_> {
             ">>" | "&>>" => Role::Appended,
             _ => Role::Other,
         };
+        self.reading.may_copy |= role == Role::Other;
         let names = self.mention(file, role).unwrap_or_else(|| vec![vec![]]).into_iter().map(path_of);
         if descriptor == Some(2) || operator.contains('&') {
             self.reading.error_files.extend(names);
@@ -254,10 +267,15 @@ impl Reader<'_> {
 
     fn program(&mut self, name: &str, program: &Word, arguments: &[&Word]) {
         self.mention(program, Role::Program);
+        self.reading.may_copy |= !WITHOUT_COPIES.contains(&name.rsplit('/').next().unwrap_or(name));
         let verb = verb_of(name, arguments);
         for argument in arguments {
             let count = self.mention(argument, Role::Argument).map_or(0, |texts| texts.len());
             self.reading.mentions.iter_mut().rev().take(count).for_each(|mention| mention.verb = verb);
+        }
+        if ["test", "[", "[["].contains(&name) {
+            let tested = arguments.windows(2).filter(|pair| is_keyword(pair[0], "-v"));
+            tested.for_each(|pair| self.expand(&text_of(pair[1])));
         }
         if name == "set" || name == "shopt" {
             arguments.iter().for_each(|word| self.reading.note_option(&text_of(word)));

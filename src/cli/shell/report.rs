@@ -98,7 +98,7 @@ impl Report {
 
 pub(super) fn incomplete() -> Failure {
     Failure::new(Kind::Failed, "the worker could not list the line's files, so nothing was written").hint(
-        "a name may have a line break, or a directory is unreadable. An image needs find, stat, md5sum and readlink",
+        "a name may have a line break, or a directory is unreadable. An image needs find, stat, sha256sum and readlink",
     )
 }
 

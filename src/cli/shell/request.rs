@@ -3,7 +3,9 @@
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::time::Duration;
 
+use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
 use super::conflicts::Snapshot;
@@ -19,9 +21,14 @@ use super::variables::{self, Environment};
 use super::words::{is_name, quoted};
 use super::{parcel, writing};
 use crate::error::{Failure, cannot};
+use crate::output::say;
 use crate::upload;
 
 const RUNNER: &str = include_str!("runner.sh");
+
+/// After so many pauses, the user is told of a lock.
+const QUIET_TRIES: u32 = 2_000;
+const LOCK_PAUSE: Duration = Duration::from_millis(5);
 
 /// The name of the attachment that `runner.sh` unpacks.
 pub(super) const ARCHIVE: &str = "files.tar";
@@ -51,7 +58,17 @@ pub(super) struct Request {
 
 /// Keeps other lines from writing files meanwhile. A file system without locks gets none.
 pub(super) fn lock(here: &Path, kind: FlockArg) -> Option<Flock<File>> {
-    Flock::lock(File::open(here).ok()?, kind).ok()
+    let directory = File::open(here).ok()?;
+    let at_once =
+        if kind == FlockArg::LockShared { FlockArg::LockSharedNonblock } else { FlockArg::LockExclusiveNonblock };
+    let mut tried = Flock::lock(directory, at_once);
+    for _ in 0..QUIET_TRIES {
+        let Err((directory, Errno::EWOULDBLOCK)) = tried else { return tried.ok() };
+        std::thread::sleep(LOCK_PAUSE);
+        tried = Flock::lock(directory, at_once);
+    }
+    say("ciro-sh: waiting for another program that has locked this directory");
+    tried.or_else(|(directory, _)| Flock::lock(directory, kind)).ok()
 }
 
 impl Request {
@@ -59,7 +76,8 @@ impl Request {
         let here = around.here;
         let _lock = lock(here, FlockArg::LockShared);
         let now = writing::now_on_disk(here).map_err(upload::no_temporary)?;
-        let text = if around.make.is_some() { make::without_prefixes(&line.text) } else { line.text.clone() };
+        let is_recipe = around.make.as_ref().is_some_and(|make| make.uses_one_shell(&line.text));
+        let text = if is_recipe { make::without_prefixes(&line.text) } else { line.text.clone() };
         let mut passed = variables::passed(&options.variables, &around.exported)?;
         let values = passed.iter().map(|(name, value)| (name.clone(), vec![value.clone().into_bytes()])).collect();
         let mut reading = reading::read(&text, &line.arguments, values, here);

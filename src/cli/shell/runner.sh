@@ -11,7 +11,7 @@
 # The empty files .started and .ended show when the line ran, by the worker's clock.
 
 list() { find . -exec stat -c '%f %h %Y %u:%g %y|%n' {} +; }
-digests() { find . -type f -exec md5sum {} +; }
+digests() { find . -type f -exec sha256sum {} +; }
 
 unpack() {
   tar -xpof "$work/files.tar" 2>"$work/errors" || { cat "$work/errors" >&2; return 1; }
@@ -49,7 +49,7 @@ note_links() {
 }
 
 drop_unchanged() {
-  digests | sort "$work/digests" - | uniq -d | sed -n 's/^[0-9a-f]\{32\}  //p' | tr '\n' '\0' | xargs -0 rm -f
+  digests | sort "$work/digests" - | uniq -d | sed -n 's/^[0-9a-f]\{64\}  //p' | tr '\n' '\0' | xargs -0 rm -f
 }
 
 # shellcheck disable=SC2016

@@ -2,13 +2,13 @@
 //!
 //! Invariants
 //!
-//! * All new files are written beside their places before the first is renamed, so a full disk changes nothing.
+//! * All new bytes are on their disks before the first file is changed, so a full disk changes nothing.
 //! * A file that has only grown, and the target of `>`, are written in place, because others may have them open. Every
 //!   other file is replaced at once, and keeps its owner and its ACL if this user may give them.
 //! * A file is deleted only when all new ones are on the disk, since one of them may be its copy.
 //! * The line's outputs keep the order of their times.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Seek as _, SeekFrom};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
@@ -40,15 +40,18 @@ struct Writer<'a> {
     removes: bool,
     /// The directories that are removed again unless all succeeds.
     made: Vec<PathBuf>,
-    staged: Vec<Staged<'a>>,
+    staged: Vec<(&'a Change, Staged)>,
+    /// For each disk, a file without a name that holds the space for the writes in place.
+    spaces: BTreeMap<u64, File>,
 }
 
-/// A new entry beside its place.
-struct Staged<'a> {
-    copy: TempPath,
-    change: &'a Change,
-    /// If the file is written in place: how many of its bytes stay.
-    in_place: Option<u64>,
+enum Staged {
+    /// The new entry is beside its place.
+    Beside(TempPath),
+    /// The old file has another name beside its new place.
+    Renamed(TempPath),
+    /// The file keeps this many bytes, and gets the rest from `bytes`.
+    InPlace { kept: u64, bytes: PathBuf },
 }
 
 /// `is_target` says whether the line writes into the file that is at a place.
@@ -56,7 +59,7 @@ pub(super) fn write(changes: &[Change], newest: Time, is_target: &dyn Fn(&Path) 
     let during = changes.iter().filter_map(|it| if let Some(When::During(time)) = it.time { Some(time) } else { None });
     let order = BTreeSet::from_iter(during).into_iter().rev().collect();
     let removes = changes.iter().any(|change| change.edit == Edit::Remove);
-    let mut writer = Writer { changes, newest, order, removes, made: vec![], staged: vec![] };
+    let mut writer = Writer { changes, newest, order, removes, made: vec![], staged: vec![], spaces: BTreeMap::new() };
     for change in changes {
         writer
             .prepare(change, is_target(&change.place))
@@ -68,28 +71,47 @@ pub(super) fn write(changes: &[Change], newest: Time, is_target: &dyn Fn(&Path) 
 impl<'a> Writer<'a> {
     fn prepare(&mut self, change: &'a Change, is_target: bool) -> io::Result<()> {
         let beside = parent(&change.local);
-        let mut temporary = tempfile::Builder::new();
-        temporary.prefix(".ciro-");
         match &change.edit {
             Edit::MakeDirectory => {
                 fs::create_dir(&change.local)?;
                 self.made.push(change.local.clone());
             }
             Edit::Write(bytes) => {
-                let copy = temporary.tempfile_in(beside)?;
-                self.fill(copy.as_file(), bytes, change)?;
-                self.set_attributes(copy.path(), change)?;
-                let in_place = kept_bytes(&change.local, bytes, is_target)?;
-                self.staged.push(Staged { copy: copy.into_temp_path(), change, in_place });
+                let staged = self.stage(change, bytes, is_target)?;
+                self.staged.push((change, staged));
             }
             Edit::MakeLink(text) => {
-                let link = temporary.make_in(beside, |path| std::os::unix::fs::symlink(text, path))?;
-                self.staged.push(Staged { copy: link.into_temp_path(), change, in_place: None });
+                let link = temporary().make_in(beside, |path| std::os::unix::fs::symlink(text, path))?;
+                self.staged.push((change, Staged::Beside(link.into_temp_path())));
             }
             Edit::Remove => eaccess(beside, AccessFlags::W_OK)?,
             Edit::Adjust => check_adjustable(change)?,
         }
         Ok(())
+    }
+
+    fn stage(&mut self, change: &Change, bytes: &Path, is_target: bool) -> io::Result<Staged> {
+        let beside = parent(&change.local);
+        let link = |from: &PathBuf| temporary().make_in(beside, |path| fs::hard_link(from, path)).ok();
+        if let Some(link) = change.renamed_from.as_ref().and_then(link) {
+            return Ok(Staged::Renamed(link.into_temp_path()));
+        }
+        if let Some(kept) = kept_bytes(&change.local, bytes, is_target)? {
+            let mut space = self.space_in(beside)?;
+            io::copy(&mut bytes_after(bytes, kept)?, &mut space)?;
+            return Ok(Staged::InPlace { kept, bytes: bytes.to_owned() });
+        }
+        let copy = temporary().tempfile_in(beside)?;
+        self.fill(copy.as_file(), bytes, change)?;
+        self.set_attributes(copy.path(), change)?;
+        Ok(Staged::Beside(copy.into_temp_path()))
+    }
+
+    fn space_in(&mut self, directory: &Path) -> io::Result<&File> {
+        Ok(match self.spaces.entry(directory.metadata()?.dev()) {
+            btree_map::Entry::Occupied(space) => space.into_mut(),
+            btree_map::Entry::Vacant(none) => none.insert(tempfile::tempfile_in(directory)?),
+        })
     }
 
     /// Only root can keep the owner, and only a member the group.
@@ -105,11 +127,9 @@ impl<'a> Writer<'a> {
 
     fn commit(&mut self) -> Result<(), Failure> {
         self.made.clear();
-        for Staged { copy, change, in_place } in std::mem::take(&mut self.staged) {
-            // If the disk is too full for that, the copy still has all bytes.
-            if in_place.is_none_or(|kept| self.write_in_place(&copy, change, kept).is_err()) {
-                copy.persist(&change.local).map_err(|failed| cannot("write", &change.local, &failed.error))?;
-            }
+        self.spaces.clear();
+        for (change, staged) in std::mem::take(&mut self.staged) {
+            self.put(change, staged).map_err(|error| cannot("write", &change.local, &error))?;
         }
         // A directory comes after its entries.
         for change in self.changes.iter().rev() {
@@ -126,18 +146,23 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn write_in_place(&self, copy: &Path, change: &Change, kept: u64) -> io::Result<()> {
-        let mut from = File::open(copy)?;
+    fn put(&self, change: &Change, staged: Staged) -> io::Result<()> {
+        match staged {
+            Staged::Beside(entry) => return Ok(entry.persist(&change.local)?),
+            Staged::Renamed(link) => link.persist(&change.local)?,
+            Staged::InPlace { kept, bytes } => self.write_in_place(&bytes, change, kept)?,
+        }
+        self.set_attributes(&change.local, change)
+    }
+
+    fn write_in_place(&self, bytes: &Path, change: &Change, kept: u64) -> io::Result<()> {
+        let mut from = bytes_after(bytes, kept)?;
         let mut to = File::options().append(true).custom_flags(OFlag::O_NOFOLLOW.bits()).open(&change.local)?;
-        from.seek(SeekFrom::Start(kept))?;
         if kept == 0 {
             to.set_len(0)?;
         }
         io::copy(&mut from, &mut to)?;
-        if self.removes {
-            to.sync_all()?;
-        }
-        self.set_attributes(&change.local, change)
+        if self.removes { to.sync_all() } else { Ok(()) }
     }
 
     fn set_attributes(&self, path: &Path, change: &Change) -> io::Result<()> {
@@ -151,8 +176,8 @@ impl<'a> Writer<'a> {
         let time = match change.time {
             None => return Ok(()),
             Some(When::At(time)) => spec_of(time),
-            // Only the owner may choose a time, and other lines change a directory too.
-            Some(When::During(_)) if about.is_dir() || !is_own(&about) => TimeSpec::UTIME_NOW,
+            // Only the owner may choose a time.
+            Some(When::During(_)) if !is_own(&about) => TimeSpec::UTIME_NOW,
             Some(When::During(time)) => spec_of(self.newest - self.order.partition_point(|it| *it > time) as Time),
         };
         Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
@@ -166,6 +191,18 @@ impl Drop for Writer<'_> {
             let _ = fs::remove_dir(directory);
         }
     }
+}
+
+fn temporary() -> tempfile::Builder<'static, 'static> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(".ciro-");
+    builder
+}
+
+fn bytes_after(path: &Path, skipped: u64) -> io::Result<File> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(skipped))?;
+    Ok(file)
 }
 
 /// `None` if the file is to be replaced. It fails for a target that this user may not write.

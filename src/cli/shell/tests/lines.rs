@@ -47,6 +47,7 @@ fn a_file_travels_only_if_the_line_spells_it_out() {
         ("cat c[[:digit:]] '*'", "c1 c2"),
         ("cat ?", "a b é"),
         ("cat [^a]", "a b é"),
+        ("cat c[[:punct:]1] c[3\\-2]", "c1 c2"),
         ("ls -d t*/ a*/", "test/t"),
         ("cut -d. -f1 a; sh -c 'cat b'; echo \"a b\" # c1", "a"),
         ("test -e a && . ./b", "a b"),
@@ -84,6 +85,7 @@ fn a_variable_that_is_exported_here_is_passed_or_refused() {
         "y=1; sh -c \"echo \\$SEED $y\"",
         "trap 'echo $SEED' EXIT",
         "SEED=1 | cat; echo $SEED",
+        "[[ -v SEED ]]",
         "echo $'it\\'s' $SEED",
     ] {
         assert_refused(&project, "", line, "--var SEED");
@@ -127,7 +129,8 @@ fn links_behave_as_here_also_if_they_lead_out_of_the_directory() {
 #[test]
 fn hard_links_are_read_and_replaced_but_not_written_or_made() {
     let setup = "echo 1 >a; ln a b; echo 2 >c";
-    assert_as_here(setup, ALL, "cat a b; sed -i s/1/3/ a; rm c");
+    assert_as_here(setup, ALL, "cat a b; sed -i s/1/3/ a; mv c d");
+    assert_as_here(setup, ALL, "cp a t; chmod 600 t; mv t a");
     let project = Project::new(setup);
     for line in ["echo 2 >>a", "echo 2 >>a; rm a", "ln c d"] {
         assert_refused(&project, "--trusted", line, "hard link");
@@ -158,18 +161,27 @@ fn a_file_is_deleted_only_if_a_copy_comes_back_or_the_line_removes_it_by_name() 
         assert!(!project.here.join("d/b").exists(), "{line}");
     }
     let project = Project::new(setup);
-    assert_refused(&project, ALL, "HOME=$(dirname \"$PWD\")/..; mv a ~/", "does not name it after rm");
-    assert_refused(&project, ALL, "HOME=$(dirname \"$PWD\")/..; cp a ~/ && rm a", "would stay on the worker");
-    assert_refused(&project, ALL, "find d -name b -delete", "does not name it after rm");
-    assert_refused(&project, ALL, "tar cf d.tar d && rm -r d", "the worker's text");
+    for line in [
+        "HOME=$(dirname \"$PWD\")/..; mv a ~/",
+        "cp a \"$(dirname \"$PWD\")/../$(date +%F)\" && rm a",
+        "cat a && rm a",
+        "find d -name b -delete",
+        "tar cf d.tar d && rm -r d",
+    ] {
+        assert_refused(&project, ALL, line, "no copy of it has come back");
+    }
 }
 
 #[test]
 fn a_file_that_others_have_open_is_written_in_place() {
     let project = Project::new("echo 1 | tee log grown >out");
+    project.locally("touch -d @5 .");
     let inodes = project.locally("stat -c %i log grown out");
     project.remotely("--trusted", "echo 2 >>log; echo 2 | tee -a grown >out").unwrap();
     assert_eq!(project.locally("stat -c %i log grown out; cat log grown out"), format!("{inodes}1\n2\n1\n2\n2\n"));
+    assert_eq!(project.locally("stat -c %Y ."), "5\n");
+    project.remotely("--trusted", "mv log log.1").unwrap();
+    assert_eq!(project.locally("stat -c %i log.1 grown out; ls -A"), format!("{inodes}grown\nlog.1\nout\n"));
 }
 
 #[test]
@@ -178,6 +190,9 @@ fn what_would_fail_or_differ_here_is_refused() {
     assert_refused(&project, "--exclude x.out", "set -C; echo new >x.out", "was not sent");
     assert_refused(&project, "--trusted", "chmod g+s d", "setgid");
     assert_refused(&project, "--trusted", "chmod -t sticky", "sticky bit");
+    project.locally("chmod u+s e.sh");
+    assert_refused(&project, "--trusted", "chmod u-s e.sh", "setuid");
+    assert_refused(&project, "--trusted --exclude sticky", "mv d sticky", "was not sent");
     assert_refused(&project, "", "sh e.sh >>log", "another way than by appending");
     project.locally("touch d/x");
     assert_refused(&project, "--exclude d", "sh -c 'cat d/x'", "!/d at the end");
@@ -207,7 +222,7 @@ fn times_come_back_and_outputs_are_older_than_an_edit_that_they_have_missed() {
     project.remotely("", "cp -p in copy; touch -d @5 old; echo >first; sleep 0.02; echo >second").unwrap();
     project
         .locally("[ \"$(stat -c %y in)\" = \"$(stat -c %y copy)\" ]; [ $(stat -c %Y old) = 5 ]; [ second -nt first ]");
-    for (options, line) in [("", "cp in out"), ("--in in --out other", "sh -c 'cp in other'")] {
+    for (options, line) in [("", "cp in out"), ("--in in --out other", "sh -c 'mkdir other; cp in other'")] {
         let request = project.request(options, line).unwrap();
         let worker = run_honestly(&request);
         project.locally("sleep 0.02; echo 2 >>in");
