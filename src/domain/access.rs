@@ -136,6 +136,8 @@ pub enum AccessCommand {
         ttl_ms: Option<u64>,
     },
     Ticket(TicketCommand),
+    Bind(crate::ledger::Binding),
+    Repair(Box<crate::books::repairs::Repair>),
 }
 
 /// A token to create. The secret itself never reaches the log.
@@ -275,6 +277,11 @@ impl Access {
     /// All tokens in the order of their ids, ended ones included.
     pub fn tokens(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.tokens.iter().map(|(_, token)| token)
+    }
+
+    /// The tokens of a client, ended ones included.
+    pub fn tokens_of<'a>(&'a self, client: &'a str) -> impl Iterator<Item = &'a Arc<Token>> {
+        self.tokens().filter(move |token| *token.client == *client)
     }
 
     /// The valid tokens that were made to last, with the times at which they expire.

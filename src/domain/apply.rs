@@ -16,6 +16,7 @@ mod accounts;
 mod attempt_end;
 mod blame;
 mod books;
+mod budgets;
 mod callbacks;
 mod chain;
 mod checkpoints;
@@ -33,6 +34,7 @@ mod lots;
 mod membership;
 mod models;
 mod payouts;
+mod repairs;
 pub(super) mod retention;
 mod retry;
 mod tickets;
@@ -84,9 +86,10 @@ impl State {
         self.now = self.now.max(record.at);
         let jobs = &self.jobs;
         self.index.promote(self.now, self.level, &mut self.shares, |id| jobs.get(&id));
-        let mut applier = Applier { state: self, position, touched: Touched::default() };
+        let mut applier = Applier { state: self, position, touched: Touched::default(), released: BTreeSet::new() };
+        applier.end_lost_time();
         applier.decay_reputations();
-        let replies: Vec<Reply> = record.commands.iter().map(|command| applier.command(command)).collect();
+        let replies: Vec<Reply> = record.commands.iter().map(|command| applier.whole_command(command)).collect();
         applier.strip_evidence();
         applier.archive();
         let touched = applier.touched;
@@ -109,6 +112,8 @@ struct Applier<'a> {
     state: &'a mut State,
     position: Position,
     touched: Touched,
+    /// The clients with an excess whose balances the current command may have changed.
+    released: BTreeSet<ClientId>,
 }
 
 /// The parts of the state that a record changed or removed.
@@ -166,6 +171,12 @@ impl Touched {
 }
 
 impl Applier<'_> {
+    fn whole_command(&mut self, command: &Command) -> Reply {
+        let reply = self.command(command);
+        self.take_back_excesses();
+        reply
+    }
+
     fn command(&mut self, command: &Command) -> Reply {
         validate::command(command).map_err(Rejection::Invalid)?;
         let level = command.level();
@@ -249,6 +260,7 @@ impl Applier<'_> {
             &mut self.state.shares,
         );
         self.touched.jobs.insert(id);
+        self.note_release(id);
         self.drop_produced(id);
         match (followed_parents, follows_parents) {
             (false, true) => self.note_parent_outputs(id, &[]),

@@ -8,13 +8,15 @@
 //!
 //! * A month's opening balance, plus its entries, minus its spending, is the opening balance of the next month. For the
 //!   current month, it is the client's [unspent](State::unspent_total) total.
-//! * Each amount that credit has paid is in the earnings of one payee, or in [`Books::unassigned`].
+//! * Each amount that credit has paid is in the earnings of one payee, or in [`Books::unassigned`]. Earnings
+//!   change otherwise only by a [correction](repairs).
 //! * Old months are dropped by their number and not by their age, so a wrong clock drops at most one.
 //!
 //! [`Rule::Books`]: crate::feature_level::Rule::Books
 
 mod month;
 pub mod payouts;
+pub mod repairs;
 pub mod statements;
 
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use month::Month;
 
 use self::payouts::{Earned, NewPayment, Payee, Payment, PaymentId};
+use self::repairs::Repairs;
 use self::statements::Sheet;
 use crate::access::{ClientId, is_name};
 use crate::cow_map::Map;
@@ -44,6 +47,7 @@ pub struct Books {
     pub(crate) names: Map<ClientId, Box<str>>,
     pub(crate) payees: Map<Payee, Earned>,
     pub(crate) payments: Map<PaymentId, Arc<Payment>>,
+    pub(crate) repairs: Repairs,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +68,8 @@ pub(crate) struct Head {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BooksCommand {
     Credit(BalanceChange),
-    /// Sets what is available plus what is reserved, but never below the latter.
+    /// Sets what is available plus what is reserved. What is reserved beyond the amount stays until it is released, and
+    /// below the level of [`Rule::SetTakesBack`](crate::feature_level::Rule::SetTakesBack) forever.
     Set(BalanceChange),
     RecordPayment(NewPayment),
     ReversePayment {
@@ -159,7 +164,10 @@ impl State {
     pub(crate) fn needs_name(&self, client: ClientId) -> bool {
         let books = self.books();
         let has_sheet = books.head.months.iter().any(|month| books.sheets.contains(&(*month, client)));
-        has_sheet || self.unspent_total(client) != 0 || self.shares.jobs_of(client) > 0
+        has_sheet
+            || self.unspent_total(client) != 0
+            || self.shares.jobs_of(client) > 0
+            || self.binding(client).is_some()
     }
 
     /// Collects the names of clients from the tokens and from the books.

@@ -40,7 +40,7 @@ pub enum Amount {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not an amount: expected a whole number below 2^128, or a number with the token's symbol, such as 0.5 STRK; a comma is not allowed"
+    "not an amount: expected a whole number below 2^128, or a number with the letters of the cluster's currency, such as 2.50 EUR or 0.5 STRK; a comma or a sign such as € is not allowed"
 )]
 pub struct NotAnAmount;
 

@@ -7,7 +7,7 @@ use super::chain::ChainCommand;
 use super::command::Command;
 use super::dependencies::ChildCommand;
 use super::extension::Extension;
-use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, Rule};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE, Rule};
 use super::files::FileCommand;
 use super::kafka::IntakeItem;
 use super::lots::LotCommand;
@@ -203,6 +203,7 @@ fn access_level(command: &AccessCommand) -> u32 {
         InviteTrusted { .. } | CreateOnlyTrusted(_) => MARKET,
         CreatePrepaid { .. } | Credit { .. } => BILLS,
         Books(_) | Renew { .. } | Ticket(_) => OFFERS,
+        Bind(_) | Repair(_) => PEOPLE,
     }
 }
 
@@ -233,5 +234,7 @@ fn access_audit(command: &AccessCommand) -> Audit<'_> {
         AccessCommand::Books(command) => command.audit(),
         AccessCommand::Ticket(command) => command.audit(),
         AccessCommand::Renew { token, .. } => ("token_renew", token.to_string()),
+        AccessCommand::Bind(binding) => binding.audit(),
+        AccessCommand::Repair(repair) => repair.audit(),
     }
 }

@@ -40,8 +40,12 @@ pub const BILLS: u32 = 5;
 /// [replaced](super::replaced) jobs, and [kept processes](super::keep_warm).
 pub const OFFERS: u32 = 6;
 
+/// Adds clients that are [bound](super::ledger::Binding) to their balances, [corrections](super::books::repairs) of earnings,
+/// and the rules from [`Rule::SetTakesBack`] on. It is not released yet, so its formats may still change.
+pub const PEOPLE: u32 = 7;
+
 /// The newest level that this build knows.
-pub const NEWEST: u32 = OFFERS;
+pub const NEWEST: u32 = PEOPLE;
 
 /// The rules that hold from some level on. Code asks [`State::follows`](crate::State::follows) for them by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,6 +88,14 @@ pub enum Rule {
     KnownClients,
     /// A request that is too long for a context moves to a larger one, and the workers that refuse it are not rated.
     LargerContext,
+    /// What jobs have reserved beyond the amount of a `balance set` is taken back when they release it.
+    SetTakesBack,
+    /// The books know the time that each [restore](super::books::repairs) has lost.
+    LostTimes,
+    /// Refusals of the books write amounts in the cluster's currency.
+    RefusalsInCurrency,
+    /// While a transaction of the vault is under way, no debt is written off, and no unassigned money is paid out.
+    PayoutsLandFirst,
 }
 
 impl Rule {
@@ -95,6 +107,7 @@ impl Rule {
             Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => OFFERS,
             Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait | Self::KnownClients => OFFERS,
             Self::LargerContext => OFFERS,
+            Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => PEOPLE,
         }
     }
 }

@@ -8,6 +8,7 @@
 //! * For each client, credited = available + reserved + spent, and none of them is negative. With a
 //!   [vault](crate::vault), money can also leave: see [`Balance`].
 //! * Only an award, and the close of a lot, make a reservation grow.
+//! * A client with an excess has nothing available, and something reserved.
 //! * The [`Fund`] of a lot pays for all checks that the lot can still need, so no held result waits for money.
 
 mod queries;
@@ -36,6 +37,10 @@ const CHECKS_PER_RESULT: u128 = 2;
 pub(crate) struct Ledger {
     pub totals: Map<ClientId, Totals>,
     pub tokens: Map<TokenId, PrepaidToken>,
+    /// The clients whose tokens are all prepaid.
+    pub bound: Map<ClientId, PrepaidToken>,
+    /// What jobs have reserved beyond the amount of a `balance set`. It is taken back when they release it.
+    pub excesses: Map<ClientId, Price>,
     pub funds: Map<LotId, Fund>,
     /// The class of a prepaid job includes its client.
     pub shortages: Map<Class, Shortage>,
@@ -70,6 +75,20 @@ impl Totals {
 pub struct PrepaidToken {
     /// For jobs that name none.
     pub max_price: Option<Price>,
+}
+
+/// Makes all tokens of a client prepaid, the present and the later ones. A token's own `max_price` wins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Binding {
+    pub client: Box<str>,
+    /// `None` ends the binding.
+    pub terms: Option<PrepaidToken>,
+}
+
+impl Binding {
+    pub(crate) fn audit(&self) -> (&'static str, String) {
+        (if self.terms.is_some() { "balance_bind" } else { "balance_unbind" }, self.client.to_string())
+    }
 }
 
 /// The money that is reserved for the checks of one lot.

@@ -22,6 +22,7 @@ mod books;
 mod checks;
 mod files;
 mod ledger;
+mod people;
 mod replaced;
 mod section;
 mod stream;
@@ -45,7 +46,7 @@ use super::chain::{
 };
 use super::cow_map::Map;
 use super::fair_queueing::{ClientShares, Flow};
-use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET, OFFERS};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET, OFFERS, PEOPLE};
 use super::files::Files;
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
@@ -81,9 +82,11 @@ const MARKET_VERSION: u32 = 14;
 /// The format since [`BILLS`]: more extensions, and balances.
 const BILLS_VERSION: u32 = 15;
 
-/// The format since [`OFFERS`], and the newest that this build reads: more extensions, the books, tickets
-/// and replaced jobs.
-pub const FORMAT: u32 = 16;
+/// The format since [`OFFERS`]: more extensions, the books, tickets and replaced jobs.
+const OFFERS_VERSION: u32 = 16;
+
+/// The format since [`PEOPLE`], and the newest that this build reads: bound clients, and repairs of the books.
+pub const FORMAT: u32 = 17;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -176,10 +179,13 @@ impl State {
             trust::write_trials(&self.lots, &mut writer)?;
             files::write_parts(&self.files, &mut writer)?;
         }
-        if self.format() >= FORMAT {
+        if self.format() >= OFFERS_VERSION {
             books::write(self.books(), &mut writer)?;
             access::write_tickets(&self.access, &mut writer)?;
             replaced::write(&self.replaced, &mut writer)?;
+        }
+        if self.format() >= FORMAT {
+            people::write(&self.ledger, &mut writer)?;
         }
         writer.end()
     }
@@ -187,7 +193,8 @@ impl State {
     /// The format for this state's feature level.
     pub fn format(&self) -> u32 {
         match self.level {
-            OFFERS.. => FORMAT,
+            PEOPLE.. => FORMAT,
+            OFFERS => OFFERS_VERSION,
             BILLS => BILLS_VERSION,
             MARKET => MARKET_VERSION,
             EXTENSIONS => FILES_VERSION,
@@ -237,8 +244,8 @@ impl State {
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let (ledger, lots, files, access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
-        let replaced = read_last(reader, layout)?;
+        let (mut ledger, lots, files, access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
+        let replaced = read_last(reader, layout, &mut ledger)?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
         let idempotency_keys =
@@ -368,13 +375,16 @@ fn read_from_level_5<R: Read>(
     }
     let ledger = ledger::read(reader)?;
     let (lots, files) = (trust::read_trials(reader, lots)?, files::read_parts(reader, files)?);
-    let books = if layout >= FORMAT { books::read(reader)? } else { Default::default() };
-    let access = if layout >= FORMAT { access::read_tickets(reader, access)? } else { access };
+    let books = if layout >= OFFERS_VERSION { books::read(reader)? } else { Default::default() };
+    let access = if layout >= OFFERS_VERSION { access::read_tickets(reader, access)? } else { access };
     Ok((Ledger { books, ..ledger }, lots, files, access))
 }
 
-fn read_last<R: Read>(mut reader: Reader<'_, R>, layout: u32) -> Result<Replaced, Error> {
-    let replaced = if layout >= FORMAT { replaced::read(&mut reader)? } else { Default::default() };
+fn read_last<R: Read>(mut reader: Reader<'_, R>, layout: u32, ledger: &mut Ledger) -> Result<Replaced, Error> {
+    let replaced = if layout >= OFFERS_VERSION { replaced::read(&mut reader)? } else { Default::default() };
+    if layout >= FORMAT {
+        people::read(&mut reader, ledger)?;
+    }
     reader.end().map(|()| replaced)
 }
 

@@ -23,6 +23,12 @@ const HAS_CLIENT: u8 = 2;
 /// Longest text that is parsed. Decoding base 58 takes quadratic time.
 const TEXT_MAX: usize = 4_000;
 
+/// The pieces into which a line may be broken, and the lines of one text that are read.
+const PIECES_MAX: usize = 128;
+const LINES_MAX: usize = 8;
+
+const DAMAGED: &str = "the invitation is incomplete or was changed: copy all of it";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
     pub worker: Option<WorkerInvitation>,
@@ -126,22 +132,53 @@ impl fmt::Display for Invitation {
     }
 }
 
-/// Spaces and line ends are ignored, because mail programs break long lines.
+/// Finds the line inside a mail or a chat message. Those break, quote and escape it, so only its checksum shows its end.
 impl FromStr for Invitation {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let damaged = "the invitation is incomplete or was changed: copy all of it";
-        let text: String = text.split_whitespace().collect();
-        let rest = text.strip_prefix(INVITATION_PREFIX);
-        let rest = rest.ok_or("this is not an invitation: expected the line that `invite` printed, ciro_j_…")?;
-        let bytes = (rest.len() <= TEXT_MAX).then(|| bs58::decode(rest).into_vec().ok()).flatten().ok_or(damaged)?;
-        let (bytes, sum) = bytes.split_last_chunk::<4>().ok_or(damaged)?;
-        let (&flags, content) = bytes.split_first().filter(|_| Digest::of(bytes).0[..4] == *sum).ok_or(damaged)?;
-        if flags > HAS_WORKER | HAS_CLIENT {
+        let (letters, ends) = letters_of(text);
+        let starts = Vec::from_iter(letters.match_indices(INVITATION_PREFIX).map(|(at, prefix)| at + prefix.len()));
+        if starts.is_empty() {
+            return Err("this is not an invitation: expected the line that `invite` printed, ciro_j_…");
+        }
+        let found =
+            Vec::from_iter(starts.iter().take(LINES_MAX).filter_map(|start| checked_bytes(&letters, *start, &ends)));
+        let (&flags, content) = found.first().and_then(|bytes| bytes.split_first()).ok_or(DAMAGED)?;
+        if found.iter().any(|other| *other != found[0]) {
+            return Err("the text has several invitations: copy only one");
+        } else if flags > HAS_WORKER | HAS_CLIENT {
             return Err("the invitation is from a newer version: upgrade this program");
         }
-        Self::read(flags, content).ok_or(damaged)
+        Self::read(flags, content).ok_or(DAMAGED)
+    }
+}
+
+/// The letters, digits and underscores of a text, and the places among them at which a word ends.
+fn letters_of(text: &str) -> (String, Vec<usize>) {
+    let (mut letters, mut ends) = (String::new(), Vec::new());
+    for letter in text.chars().chain([' ']) {
+        if !letter.is_ascii_alphanumeric() && ends.last() != Some(&letters.len()) {
+            ends.push(letters.len());
+        }
+        letters.extend(Some(letter).filter(|letter| letter.is_ascii_alphanumeric() || *letter == '_'));
+    }
+    (letters, ends)
+}
+
+/// The bytes from `start` to the first end at which their checksum is right, without that.
+fn checked_bytes(letters: &str, start: usize, ends: &[usize]) -> Option<Vec<u8>> {
+    let near = ends.iter().filter(|end| (start..=start + TEXT_MAX).contains(end)).take(PIECES_MAX);
+    near.map_while(|end| bs58::decode(&letters[start..*end]).into_vec().ok()).find_map(|bytes| {
+        let (bytes, sum) = bytes.split_last_chunk::<4>()?;
+        (Digest::of(bytes).0[..4] == *sum).then(|| bytes.to_vec())
+    })
+}
+
+impl Invitation {
+    /// Whether the text has the start of an invitation, whole or not. Such a text must not be shown, or used as a host.
+    pub fn is_in(text: &str) -> bool {
+        letters_of(text).0.contains(INVITATION_PREFIX)
     }
 }
 
@@ -173,6 +210,23 @@ mod tests {
             let (start, rest) = text.split_at(at.index(text.len()));
             prop_assert_eq!(format!(" {start}\r\n{rest}\n").parse(), Ok(invitation));
             prop_assert!(start.parse::<Invitation>().is_err());
+        }
+
+        #[test]
+        fn a_line_is_found_inside_a_message(invitation in invitations(), other in invitations(), at: prop::sample::Index) {
+            let line = invitation.to_string();
+            let (start, rest) = line.split_at(at.index(line.len()));
+            for text in [
+                format!("`{line}`"),
+                format!("Hi Ben, run\n> {start}\n> {rest}\nBest\nAna"),
+                format!("It begins with ciro_j_: “{line}”. Again: _{line}_"),
+                format!("{start}=\r\n{rest}").replace('_', "\\_"),
+            ] {
+                prop_assert!(Invitation::is_in(&text));
+                prop_assert_eq!(text.parse::<Invitation>(), Ok(invitation.clone()), "{}", text);
+            }
+            let two = format!("{line}\n{other}");
+            prop_assert_eq!(two.parse::<Invitation>().is_ok(), other == invitation);
         }
     }
 

@@ -20,7 +20,10 @@ impl Applier<'_> {
     pub(super) fn by_client(&mut self, caller: Caller, command: &Command) -> Reply {
         let allowed = self.may_change(caller, command);
         let reply = allowed.map_err(Rejection::Access).and_then(|()| self.command(command));
-        let is_for_books = matches!(command, Command::Access(AccessCommand::Credit { .. } | AccessCommand::Books(_)));
+        let is_for_books = matches!(
+            command,
+            Command::Access(AccessCommand::Credit { .. } | AccessCommand::Books(_) | AccessCommand::Repair(_))
+        );
         let is_repeated = is_for_books && reply == Ok(Applied::Unchanged) && self.state.follows(Rule::Books);
         if let Some((action, target)) = command.audit().filter(|_| !is_repeated) {
             let outcome = reply.as_ref().map_or_else(Rejection::code, |_| "done");
@@ -37,6 +40,7 @@ impl Applier<'_> {
             return Ok(());
         }
         access.check(&caller, now)?;
+        self.check_binding(caller, command)?;
         // The operator who requires tokens must have one, and for longer than a moment.
         let requires = matches!(command, Command::Access(AccessCommand::Require { .. }));
         if requires && !access.has_admin(None, now.after_ms(LASTING_MS)) {
@@ -132,6 +136,8 @@ impl Applier<'_> {
             AccessCommand::Books(command) => return self.books(command),
             AccessCommand::Renew { token, ttl_ms } => return self.renew_token(*token, *ttl_ms),
             AccessCommand::Ticket(command) => return self.tickets(command),
+            AccessCommand::Bind(binding) => return self.bind(binding),
+            AccessCommand::Repair(repair) => return self.repair(repair),
         }
         Ok(true)
     }

@@ -46,7 +46,19 @@ impl Applier<'_> {
             self.remember_key(change.key, change.amount);
         }
         self.change_totals(client, |totals| totals.credited = credited);
+        if cause == Cause::Set {
+            self.note_excess(client, change.amount);
+        }
         Ok(true)
+    }
+
+    /// An amount in a refusal. The hash covers that text.
+    pub(super) fn in_words(&self, amount: Price) -> String {
+        if self.state.follows(Rule::RefusalsInCurrency) {
+            self.state.amount_in_words(amount)
+        } else {
+            amount.to_string()
+        }
     }
 
     fn has_vault(&self) -> bool {
@@ -58,7 +70,7 @@ impl Applier<'_> {
         let request = Request::of(cause, change);
         let unlisted = self.state.ledger.credits.get(&change.key).map(|(_, amount)| *amount);
         let other = match (unlisted, self.state.books().request_with_key(client, request)) {
-            (Some(amount), _) if amount != change.amount => format!("a credit of {amount}"),
+            (Some(amount), _) if amount != change.amount => format!("a credit of {}", self.in_words(amount)),
             (_, Some(listed)) if listed != request => "another credit or correction".to_owned(),
             (unlisted, listed) => return Ok(unlisted.is_some() || listed.is_some()),
         };
@@ -119,7 +131,7 @@ impl Applier<'_> {
         }
     }
 
-    fn book(&mut self, client: ClientId, cause: Cause, amount: i128) {
+    pub(super) fn book(&mut self, client: ClientId, cause: Cause, amount: i128) {
         if amount != 0 && self.state.follows(Rule::Books) {
             self.state.book_entry(client, Entry::new(self.state.now, cause, amount));
             self.touched.balances.insert(client);

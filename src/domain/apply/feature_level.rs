@@ -37,6 +37,9 @@ impl Applier<'_> {
         if to == Rule::Books.level() {
             self.open_books()?;
         }
+        if to == Rule::LostTimes.level() {
+            self.adopt_lost_time();
+        }
         Ok(Applied::Level(to))
     }
 

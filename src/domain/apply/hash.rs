@@ -7,7 +7,7 @@ use super::{Position, Touched};
 use crate::books::Month;
 use crate::command::Reply;
 use crate::encoding::encode;
-use crate::feature_level::{ACCESS, BILLS, MARKET, Rule};
+use crate::feature_level::{ACCESS, BILLS, MARKET, PEOPLE, Rule};
 use crate::{Digest, State, Timestamp};
 
 impl State {
@@ -74,6 +74,9 @@ impl State {
         }
         if self.follows(Rule::Books) {
             self.absorb_books(touched, &mut hash, &mut buffer);
+        }
+        if self.level >= PEOPLE {
+            self.absorb_people(touched, &mut hash, &mut buffer);
         }
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
@@ -150,6 +153,16 @@ impl State {
             absorb(hash, buffer, &(payee, books.earned_by(*payee), books.unassigned()));
         }
         touched.payments.iter().for_each(|id| absorb(hash, buffer, &books.payment(*id)));
+    }
+
+    fn absorb_people(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
+        if touched.access {
+            absorb(hash, buffer, &self.books().repairs.lost);
+        }
+        for client in &touched.balances {
+            absorb(hash, buffer, &(self.binding(*client), self.excess(*client)));
+        }
+        touched.payments.iter().for_each(|id| absorb(hash, buffer, &self.books().correction(*id)));
     }
 
     /// Hashes the counters, tracked transactions and items to retry. Settlements are hashed one by one, when they

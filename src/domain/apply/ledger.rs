@@ -178,6 +178,7 @@ impl Applier<'_> {
     pub(super) fn change_totals(&mut self, client: ClientId, change: impl FnOnce(&mut Totals)) {
         let mut totals = self.state.ledger.totals.get(&client).copied().unwrap_or_default();
         change(&mut totals);
+        self.released.extend(self.state.ledger.excesses.contains(&client).then_some(client));
         if totals != Totals::default() || self.state.ledger.totals.contains(&client) {
             self.state.ledger.totals.insert(client, totals);
             self.touched.balances.insert(client);

@@ -30,14 +30,20 @@ impl Applier<'_> {
                 return refused("the payment with this idempotency key was reversed: use another key".to_owned());
             }
             Some(known) if (known.noted.payee, known.noted.amount) == (new.payee, new.amount) => return Ok(false),
-            Some(known) => return refused(format!("a payment of {} has the same idempotency key", known.noted.amount)),
+            Some(known) => {
+                return refused(format!(
+                    "a payment of {} has the same idempotency key",
+                    self.in_words(known.noted.amount)
+                ));
+            }
             None => {}
         }
         let Some(owed) = books.earned_by(new.payee).map(Earned::owed) else {
             return refused(format!("{} is not in the list of payees", new.payee));
         };
         if new.amount > owed {
-            return refused(format!("the payment of {} is more than the {owed} that is owed", new.amount));
+            let [amount, owed] = [new.amount, owed].map(|amount| self.in_words(amount));
+            return refused(format!("the payment of {amount} is more than the {owed} that is owed"));
         }
         self.drop_oldest_payment();
         self.store_payment(Payment { noted: new.clone(), at: self.state.now, reversal: None }, Price::plus);

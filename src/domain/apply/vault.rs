@@ -74,10 +74,22 @@ impl Applier<'_> {
             return Err(Rejection::NotPlanned("the cluster has no vault, or has not read it yet".to_owned()));
         }
         let unassigned = self.state.vault_figures().unwrap_or_default().unassigned;
+        if unassigned.0 > 0 {
+            self.check_landed()?;
+        }
         self.add_earning(self.state.vault().head.terms.fee_recipient, unassigned);
         self.begin_round(true);
         self.note_waiting();
         Ok(Applied::ChainUpdated)
+    }
+
+    /// A transaction that is under way may pay what seems unpaid or unassigned.
+    fn check_landed(&self) -> Result<(), Rejection> {
+        if self.state.follows(Rule::PayoutsLandFirst) && self.state.has_vault_transaction_under_way() {
+            let why = "a transaction of the vault is under way, and may pay this amount: try again when it has landed";
+            return Err(Rejection::NotPlanned(why.to_owned()));
+        }
+        Ok(())
     }
 
     fn begin_round(&mut self, pays_everybody: bool) {

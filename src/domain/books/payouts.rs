@@ -19,6 +19,8 @@ pub const PAYEES_MAX: usize = 100_000;
 /// Beyond this, the oldest payment is dropped from the list. The totals keep its amount.
 pub const PAYMENTS_MAX: usize = 100_000;
 
+pub const NO_WORKER: WorkerId = crate::PeerId([0; 32]);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Payee {
     Address(Felt),
@@ -31,7 +33,8 @@ pub struct Earned {
     pub earned: Price,
     /// The payments that are not reversed. They never exceed `earned`.
     pub paid: Price,
-    /// The last worker that has earned something for the payee, and the name that it gave itself.
+    /// The last worker that has earned something for the payee, and the name that it gave itself. [`NO_WORKER`] if the
+    /// payee is known only from a correction.
     pub worker: WorkerId,
     pub worker_name: Option<Arc<str>>,
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{BalanceChange, Books, Month};
 use crate::access::ClientId;
+use crate::feature_level::Rule;
 use crate::{Digest, Price, State, Timestamp};
 
 /// Months with sheets that are kept: two years, the month before them, and the current one.
@@ -40,6 +41,8 @@ pub enum Cause {
     Restored,
     ChargedOnChain,
     Reorganised,
+    /// Jobs have released what they had reserved beyond a [`Self::Set`].
+    TakenBack,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +83,7 @@ impl Cause {
             Self::Credit => Kind::Credit,
             Self::Deposit => Kind::Deposit,
             Self::Withdrawal => Kind::Withdrawal,
-            Self::Set | Self::CreditEnded | Self::VaultLeft => Kind::Correction,
+            Self::Set | Self::TakenBack | Self::CreditEnded | Self::VaultLeft => Kind::Correction,
             Self::Restored | Self::ChargedOnChain | Self::Reorganised => Kind::Correction,
         }
     }
@@ -106,6 +109,7 @@ impl Entry {
     pub fn note(&self) -> &str {
         match self.cause {
             Cause::Credit | Cause::Set | Cause::Deposit | Cause::Withdrawal => &self.note,
+            Cause::TakenBack => "jobs had reserved this beyond the amount of the last balance set",
             Cause::CreditEnded => "credit has ended, because the cluster now takes deposits",
             Cause::VaultLeft => "the cluster has left its vault",
             Cause::Restored => "the cluster was restored to this time, so later entries and spending may be missing",
@@ -128,7 +132,9 @@ impl Sheet {
     fn add(&mut self, entry: Entry, has_room: bool) -> bool {
         let mut entries = self.entries.to_vec();
         let is_full = !has_room || entries.len() >= ENTRIES_MAX;
-        match entries.iter_mut().rfind(|last| is_full && last.cause == entry.cause) {
+        // Every job that ends may give something back.
+        let continues = entry.cause == Cause::TakenBack && entries.last().is_some_and(|last| last.cause == entry.cause);
+        match entries.iter_mut().rfind(|last| (is_full || continues) && last.cause == entry.cause) {
             Some(last) => (last.amount, last.count) = (last.amount.wrapping_add(entry.amount), last.count + 1),
             None => entries.push(entry),
         }
@@ -204,6 +210,9 @@ impl State {
             return;
         }
         self.ledger.books.head.restored_from = Some(self.now);
+        if self.follows(Rule::LostTimes) {
+            self.ledger.books.repairs.begin_lost_time(self.now);
+        }
         for (client, _) in self.ledger.totals.clone().iter() {
             self.book_entry(*client, Entry::new(self.now, Cause::Restored, 0));
         }

@@ -26,7 +26,7 @@ pub(super) fn check(state: &State) {
     }
 }
 
-/// Without a vault, payees earn exactly what the statements show as spent.
+/// Without a vault, payees earn exactly what the statements show as spent, and their corrections.
 pub(super) fn check_step(was: &State, is: &State) {
     let has_vault = was.vault().id().or(is.vault().id()).is_some();
     if has_vault || was.books().head.dropped != is.books().head.dropped {
@@ -35,7 +35,8 @@ pub(super) fn check_step(was: &State, is: &State) {
     let difference = |state: &State| {
         let books = state.books();
         let earned: Price = books.payees().map(|(_, it)| it.earned).chain([books.unassigned()]).sum();
-        books.sheets.iter().map(|(_, sheet)| sheet.spent).sum::<i128>() - i128::try_from(earned.0).unwrap()
+        let corrected: i128 = books.corrections().map(|(_, it)| it.amount).sum();
+        books.sheets.iter().map(|(_, sheet)| sheet.spent).sum::<i128>() + corrected - i128::try_from(earned.0).unwrap()
     };
     assert_eq!(difference(was), difference(is), "clients have spent another amount than payees have earned");
 }

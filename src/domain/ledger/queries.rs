@@ -1,7 +1,7 @@
 //! What the state says about balances.
 
 use super::{Balance, Funding, PrepaidToken, SHORTAGE_MS, Shortage, Totals};
-use crate::access::{ClientId, TokenId};
+use crate::access::{ClientId, Grant, Right, TokenId};
 use crate::matching::{Class, class};
 use crate::{Job, Price, State, Timestamp};
 
@@ -20,7 +20,15 @@ impl State {
 
     /// What further awards can reserve: nothing during a [standstill](crate::vault::Standstill).
     pub fn spendable(&self, client: ClientId) -> Price {
-        if self.vault().standstill(self.now).is_some() { Price(0) } else { self.balance(client).available }
+        if self.vault().standstill(self.now).is_some() {
+            return Price(0);
+        }
+        self.balance(client).available.minus(self.excess(client))
+    }
+
+    /// The part of the client's reservations that is taken back when its jobs release it.
+    pub fn excess(&self, client: ClientId) -> Price {
+        self.ledger.excesses.get(&client).copied().unwrap_or_default()
     }
 
     /// As [`Self::spendable`], if the client's running jobs cost nothing.
@@ -36,8 +44,32 @@ impl State {
             .filter_map(|(client, _)| Some((self.access.client_name(*client)?, self.balance(*client))))
     }
 
+    /// The terms of a token that was created as prepaid, or whose client is bound to its balance.
     pub fn prepaid_token(&self, token: TokenId) -> Option<PrepaidToken> {
-        self.ledger.tokens.get(&token).copied()
+        let own = self.ledger.tokens.get(&token).copied();
+        let Some(of_client) = self.binding_of(token) else { return own };
+        Some(PrepaidToken { max_price: own.and_then(|own| own.max_price).or(of_client.max_price) })
+    }
+
+    pub fn binding(&self, client: ClientId) -> Option<PrepaidToken> {
+        self.ledger.bound.get(&client).copied()
+    }
+
+    pub(crate) fn binding_of(&self, token: TokenId) -> Option<PrepaidToken> {
+        self.ledger.bound.first()?;
+        self.binding(ClientId::of(&self.access.token(token)?.client))
+    }
+
+    /// Whether the client has a balance, and a token or an open invitation whose jobs are not paid from it.
+    pub fn can_ignore_balance(&self, client: &str) -> bool {
+        let id = ClientId::of(client);
+        if !self.ledger.totals.contains(&id) || self.binding(id).is_some() {
+            return false;
+        }
+        let mut valid = self.access.tokens_of(client).filter(|token| token.ended_at(self.now).is_none());
+        let mut open = self.access.tickets().filter(|ticket| ticket.refusal(self.now).is_none());
+        valid.any(|token| token.rights.has(Right::Submit) && !self.ledger.tokens.contains(&token.id))
+            || open.any(|ticket| *ticket.name == *client && ticket.grant == Grant::Token)
     }
 
     /// Set if the job's balance does not cover what the last award of a like job needed.

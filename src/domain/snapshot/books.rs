@@ -12,7 +12,7 @@ use crate::books::{self, Books};
 type Head = (books::Head, [u64; 4]);
 
 pub(super) fn write<W: Write>(books: &Books, writer: &mut Writer<'_, W>) -> Result<(), Error> {
-    let Books { head, sheets, names, payees, payments } = books;
+    let Books { head, sheets, names, payees, payments, repairs: _ } = books;
     let head: Head = (head.clone(), [sheets.len(), names.len(), payees.len(), payments.len()].map(|it| it as u64));
     writer.section(Section::Books, std::iter::once((0u8, head)))?;
     writer.section(Section::Sheets, sheets.iter())?;
@@ -31,5 +31,6 @@ pub(super) fn read<R: Read>(reader: &mut Reader<'_, R>) -> Result<Books, Error> 
         names: reader.map(Section::ClientNames, names, |entry| entry)?,
         payees: reader.map(Section::Earnings, payees, |entry| entry)?,
         payments: reader.map(Section::Payments, payments, |payment: Arc<Payment>| (payment.noted.id, payment))?,
+        repairs: Default::default(),
     })
 }

@@ -11,7 +11,7 @@ use crate::vault::{self, Vault};
 type Head = ([u64; 5], [u64; 3], vault::Head);
 
 pub(super) fn write<W: Write>(ledger: &Ledger, writer: &mut Writer<'_, W>) -> Result<(), Error> {
-    let Ledger { totals, tokens, funds, shortages, credits, vault, books: _ } = ledger;
+    let Ledger { totals, tokens, funds, shortages, credits, vault, books: _, bound: _, excesses: _ } = ledger;
     let Vault { head, deposits, payees, shares } = vault;
     let of_ledger = [totals.len(), tokens.len(), funds.len(), shortages.len(), credits.len()].map(|it| it as u64);
     let head: Head = (of_ledger, [deposits.len(), payees.len(), shares.len()].map(|it| it as u64), *head);
@@ -31,6 +31,8 @@ pub(super) fn read<R: Read>(reader: &mut Reader<'_, R>) -> Result<Ledger, Error>
     let ([totals, tokens, funds, shortages, credits], [deposits, payees, shares], head) =
         *head.get(&0).ok_or_else(|| damaged("the ledger is missing"))?;
     Ok(Ledger {
+        bound: Default::default(),
+        excesses: Default::default(),
         totals: reader.map(Section::Balances, totals, |entry| entry)?,
         tokens: reader.map(Section::PrepaidTokens, tokens, |entry| entry)?,
         funds: reader.map(Section::Funds, funds, |entry| entry)?,

@@ -1,6 +1,7 @@
 //! Statements, corrections, payouts by hand, the unit, and the names and tokens of an old cluster.
 
 mod months;
+pub(super) mod people;
 mod size;
 mod tokens;
 

@@ -9,6 +9,7 @@ mod level3;
 mod level4;
 mod level5;
 mod level6;
+mod level7;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,6 +120,8 @@ fn access_kind(act: &AccessCommand) -> &'static str {
         AccessCommand::Books(_) => "access books",
         AccessCommand::Renew { .. } => "access renew",
         AccessCommand::Ticket(_) => "access ticket",
+        AccessCommand::Bind(_) => "access bind",
+        AccessCommand::Repair(_) => "access repair",
     }
 }
 
@@ -308,6 +311,8 @@ fn update() {
     write("level5.state", &level5::states());
     write("level6.txt", lines(level6::commands().iter()).as_bytes());
     write("level6.state", &level6::states());
+    write("level7.txt", lines(level7::commands().iter()).as_bytes());
+    write("level7.state", &level7::state());
 }
 
 fn lines<'a>(commands: impl Iterator<Item = &'a Command>) -> String {

@@ -192,6 +192,12 @@ impl State {
         }
     }
 
+    /// Whether a transaction of the vault is in no block that was read.
+    pub fn has_vault_transaction_under_way(&self) -> bool {
+        let read = self.vault().read().map(|(_, block)| block);
+        self.chain().vault_blocks().any(|block| block.is_none() || block > read)
+    }
+
     /// Whether a job or a lot has reserved money.
     pub fn has_reservations(&self) -> bool {
         self.index.prepaid.first().is_some() || self.ledger.funds.first().is_some()

@@ -76,9 +76,8 @@ fn pause_after(times: u32) -> Duration {
 impl VaultAttempts {
     /// The next totals to send. Payouts come only with the last charges.
     fn next(&self, state: &State, vault: Felt, now: Instant) -> Option<Totals> {
-        let (_, read) = state.vault().read().filter(|_| state.vault().waiting_since().is_some())?;
-        let is_read = state.chain().vault_blocks().all(|block| block.is_some_and(|block| block <= read));
-        if !is_read || self.not_before.is_some_and(|at| now < at) {
+        state.vault().read().and(state.vault().waiting_since())?;
+        if state.has_vault_transaction_under_way() || self.not_before.is_some_and(|at| now < at) {
             return None;
         }
         let mut charges = state.vault().charges();
@@ -139,6 +138,11 @@ impl<E: Environment> Settler<E> {
         }
         let Some(nonce) = self.next_nonce(pending).await? else { return Ok(Some(Pause::Fixed(POLL))) };
         let Some(bounds) = self.fit(&mut totals, context, nonce).await? else { return Ok(Some(Pause::None)) };
+        // An administrator may have written a debt off during the estimate.
+        let due = self.env.read(|state| state.vault().payouts(|_| false));
+        if !totals.payouts.iter().all(|payout| due.iter().any(|due| due.payee == payout.payee)) {
+            return Ok(Some(Pause::None));
+        }
         let hash = self.log(context, nonce, (Some(totals.call()), vec![]), bounds, self.planned()).await?;
         info!(nonce, transaction = %hash, charges = totals.charges.len(), payouts = totals.payouts.len(), "prepared");
         self.reserve(0, &bounds);

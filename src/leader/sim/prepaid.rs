@@ -18,9 +18,11 @@ pub(super) fn credit(amount: u128, number: u64) -> Vec<Command> {
     [token, AccessCommand::Credit { client: PAYER.into(), amount, key }].map(Command::Access).into()
 }
 
-/// Sets the balance of [`PAYER`] to a little more than a node knows, whose state may be old.
+/// Sets the balance of [`PAYER`] to a little more than a node knows, whose state may be old. Sometimes it is set to
+/// less than jobs may have reserved.
 fn correction(state: &State, number: u64) -> Command {
-    let amount = state.unspent(ClientId::of(PAYER)).plus(Price(75));
+    let is_cut = state.follows(Rule::SetTakesBack) && (number / 1_000).is_multiple_of(4);
+    let amount = if is_cut { Price(20) } else { state.unspent(ClientId::of(PAYER)).plus(Price(75)) };
     let change =
         BalanceChange { client: PAYER.into(), amount, key: Digest::of(&number.to_le_bytes()), note: "".into() };
     Command::Access(AccessCommand::Books(BooksCommand::Set(change).into()))

@@ -241,7 +241,8 @@ async fn chain_the_alarm_about_a_refused_payee_ends_with_a_write_off_and_another
     site.run(&cluster, &token, 5).await;
     cluster.administer(&["blockchain", "pay-now"]);
     site.until_alarm(&cluster, "duty").await;
-    cluster.administer(&["blockchain", "write-off", &hex(payout(1))]);
+    let write_off = || cluster.local(0, &["blockchain", "write-off", &hex(payout(1))]).output().unwrap();
+    until(secs(90), "no transaction is under way", async || write_off().status.success().then_some(())).await;
     site.until_paid(&cluster).await;
     assert_eq!(site.fixture.balance(site.fixture.fee_recipient).await, 5 * PRICE);
     let leader = cluster.leader().await;

@@ -124,6 +124,7 @@ impl Applier<'_> {
         if self.state.vault().payees.get(&address).is_none_or(|payee| payee.due <= payee.paid) {
             return Err(Rejection::NotPlanned(format!("no payout to {address} is waiting")));
         }
+        self.check_landed()?;
         self.change_payee(address, |it| (it.earned, it.due, it.since_restore) = (it.paid, it.paid, Price(0)));
         for (worker, share) in self.state.vault().shares_of(address) {
             self.state.ledger.vault.shares.remove(&(address, worker));

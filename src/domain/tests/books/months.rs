@@ -3,10 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use super::{DAY_SECS, administer, change, world};
+use super::people::{correction, world};
+use super::{DAY_SECS, administer, change};
 use crate::archive::Retain;
+use crate::books::payouts::Payee;
 use crate::books::statements::{Cause, Kind, Sheet};
 use crate::books::{BooksCommand, Month};
+use crate::fixtures::payee;
 use crate::restore::Sinks;
 use crate::tests::fixture::{complete, reread, worker};
 use crate::tests::ledger::{apply, assign};
@@ -20,6 +23,7 @@ use crate::{Applied, Command, Digest, State};
 struct Backup {
     state: State,
     spent: BTreeMap<Month, i128>,
+    corrected: i128,
 }
 
 struct Story {
@@ -29,22 +33,32 @@ struct Story {
     backup: Option<Backup>,
     /// The spending that was paid from credit.
     from_credit: i128,
+    /// The sum of the corrections of earnings.
+    corrected: i128,
 }
 
 impl Story {
     fn step(&mut self) {
         let (amount, deposit) = (u128::from(self.dice.below(900) + 1), self.dice.below(4) + 1);
         let (key, has_vault) = (self.dice.below(1 << 32), self.world.state.vault().id().is_some());
-        match (self.dice.below(16), has_vault) {
+        match (self.dice.below(19), has_vault) {
             (0..6, _) => self.run_job(),
             (6..9, false) => _ = administer(&mut self.world.state, BooksCommand::Credit(change(amount, key))).unwrap(),
             (9 | 10, false) => _ = administer(&mut self.world.state, BooksCommand::Set(change(amount, key))).unwrap(),
             (6..9, true) => self.world.chain.deposit(deposit, alice(), amount),
             (9, true) => self.world.chain.request_withdrawal(deposit),
             (10, true) => self.world.chain.withdraw(deposit),
-            (11, _) => self.backup = Some(Backup { state: reread(&self.world.state), spent: self.spent.clone() }),
+            (11, _) => {
+                self.backup = Some(Backup {
+                    state: reread(&self.world.state),
+                    spent: self.spent.clone(),
+                    corrected: self.corrected,
+                })
+            }
             (12, _) => self.restore(),
             (13, _) => self.world.state = reread(&self.world.state),
+            (16 | 17, false) => self.set_while_jobs_run(amount / 4, key),
+            (18, _) => self.correct_earnings(amount as i128 - 300, key),
             _ => self.pass_days(),
         }
         self.follow_chain();
@@ -70,6 +84,42 @@ impl Story {
         *self.spent.entry(Month::of(self.world.state.now())).or_default() += i128::from(price);
     }
 
+    /// The jobs spend or release their reservations, in this month or a later one.
+    fn set_while_jobs_run(&mut self, amount: u128, key: u64) {
+        let mut jobs = Vec::new();
+        for _ in 0..3 {
+            let (job, price) = (self.world.submit(), self.dice.below(300));
+            jobs.push((job, price, assign(&mut self.world.state, job, 1, price.into()) != Applied::Unchanged));
+        }
+        administer(&mut self.world.state, BooksCommand::Set(change(amount, key))).unwrap();
+        let mut left = amount;
+        for (job, price, is_running) in jobs {
+            if self.dice.one_in(6) {
+                self.pass_days();
+            }
+            self.world.state = reread(&self.world.state);
+            if is_running && self.dice.one_in(3) {
+                apply(&mut self.world.state, complete(job, 1, worker(1), b"output")).unwrap();
+                *self.spent.entry(Month::of(self.world.state.now())).or_default() += i128::from(price);
+                left = left.saturating_sub(price.into());
+            } else {
+                apply(&mut self.world.state, Command::Cancel { job, reason: String::new() }).unwrap();
+            }
+            self.check_statements();
+        }
+        let balance = self.world.state.balance(alice());
+        assert_eq!((balance.available.0, balance.reserved.0), (left, 0), "after a set to {amount}");
+    }
+
+    /// The third payee has no worker.
+    fn correct_earnings(&mut self, amount: i128, key: u64) {
+        let to = Payee::Address(payee(self.dice.below(3) as u8 + 1));
+        let owed = self.world.state.books().earned_by(to).map_or(0, |it| it.owed().0 as i128);
+        let is_accepted = apply(&mut self.world.state, correction(to, amount, &key.to_string())).is_ok();
+        assert_eq!(is_accepted, amount != 0 && owed + amount >= 0);
+        self.corrected += if is_accepted { amount } else { 0 };
+    }
+
     fn pass_days(&mut self) {
         self.world.pass((self.dice.below(20) + 1) * DAY_SECS);
         let before = self.world.state.now();
@@ -77,12 +127,13 @@ impl Story {
     }
 
     fn restore(&mut self) {
-        let Some(Backup { state, spent }) = self.backup.take() else { return };
+        let Some(Backup { state, spent, corrected }) = self.backup.take() else { return };
         let lost_secs = self.world.state.now().since(state.now()) / 1_000;
         self.world.state = state.restored(&Sinks::new(), 0, Digest::default()).unwrap();
         self.world.chain.time -= lost_secs;
         self.world.pass(lost_secs);
         self.spent = spent;
+        self.corrected = corrected;
     }
 
     fn era(&mut self, vault: Option<VaultId>) {
@@ -124,7 +175,10 @@ impl Story {
     /// `spent` is the spending since the last change of the vault.
     fn check_earnings(&self, spent: i128) {
         let state = &self.world.state;
-        assert_eq!(state.books().payees().map(|(_, it)| it.earned.0 as i128).sum::<i128>(), self.from_credit);
+        assert_eq!(
+            state.books().payees().map(|(_, it)| it.earned.0 as i128).sum::<i128>(),
+            self.from_credit + self.corrected
+        );
         let Some(figures) = state.vault_figures() else { return };
         let found_on_chain = -self.total_of(Cause::ChargedOnChain);
         let earned_with_fees = (figures.paid.0 + figures.owed.0 + figures.unassigned.0 - figures.missing.0) as i128;
@@ -140,11 +194,24 @@ impl Story {
 
 #[test]
 fn statements_add_up_whatever_retention_leaders_restores_and_vaults_do() {
-    let mut unseen = vec![Cause::Set, Cause::Withdrawal, Cause::CreditEnded, Cause::VaultLeft, Cause::ChargedOnChain];
+    let mut unseen = vec![
+        Cause::Set,
+        Cause::TakenBack,
+        Cause::Withdrawal,
+        Cause::CreditEnded,
+        Cause::VaultLeft,
+        Cause::ChargedOnChain,
+    ];
     for seed in seeds(30) {
         println!("seed {seed}");
-        let mut story =
-            Story { world: world(), dice: Dice(seed), spent: BTreeMap::new(), backup: None, from_credit: 0 };
+        let mut story = Story {
+            world: world(),
+            dice: Dice(seed),
+            spent: BTreeMap::new(),
+            backup: None,
+            from_credit: 0,
+            corrected: 0,
+        };
         [None, Some(story.world.chain.vault), None].into_iter().for_each(|vault| story.era(vault));
         assert!(story.statements().len() > 3 && story.world.state.archive().removed_total() > 0);
         unseen.retain(|cause| story.total_of(*cause) == 0);

@@ -135,3 +135,32 @@ fn a_debt_that_cannot_be_paid_is_written_off_and_its_money_is_unassigned() {
     assert_eq!((world.state.vault().waiting_since(), account.owed.0, account.unsettled.0), (None, 0, 200));
     assert_eq!((world.figures().unassigned.0, world.state.vault().payouts(|_| false)), (180, vec![]));
 }
+
+#[test]
+fn from_level_7_on_a_payout_that_is_under_way_is_neither_written_off_nor_paid_again() {
+    use crate::chain::{Call, ChainCommand, Transaction};
+    use crate::tests::chain::{felt, target, transaction};
+
+    let send = |world: &mut World| {
+        let call = Call { to: felt(1), selector: felt(2), calldata: vec![] };
+        let transaction = Transaction { lead: vec![call; 2], ..transaction(0, 1, 1, vec![]) };
+        apply(&mut world.state, Command::Chain(ChainCommand::Prepare { transaction: transaction.into(), through: 0 }))
+    };
+    let accepts = |world: &mut World, command| apply(&mut world.state, Command::Vault(command)).is_ok();
+    for level in [OFFERS, crate::feature_level::PEOPLE] {
+        let mut world = world(1_000);
+        apply(&mut world.state, Command::RaiseLevel { to: level }).unwrap();
+        apply(&mut world.state, Command::Chain(ChainCommand::RaiseEpoch { target: target(1), least: 0 })).unwrap();
+        world.run(1, 200);
+        world.pass(1);
+        world.read();
+
+        let mut overtaken = world.clone();
+        assert!(accepts(&mut overtaken, VaultCommand::WriteOff(payee(1))));
+        send(&mut overtaken).unwrap();
+        assert_eq!(accepts(&mut overtaken, VaultCommand::PayNow), level == OFFERS);
+
+        send(&mut world).unwrap();
+        assert_eq!(accepts(&mut world, VaultCommand::WriteOff(payee(1))), level == OFFERS);
+    }
+}
