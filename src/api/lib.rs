@@ -19,6 +19,7 @@
 //! Deliberately absent: any knowledge of the leader beyond what [`ciro_consensus::Handle`] reports.
 
 mod access;
+mod addresses;
 mod answers;
 mod arrival;
 pub mod award;
@@ -310,6 +311,7 @@ fn routes(limits: &Limits) -> Vec<route::Route> {
         kafka::routes(),
         history::routes(),
         cluster::routes(),
+        addresses::routes(),
         elections::routes(),
         members::routes(),
         backup::routes(),

@@ -27,6 +27,9 @@ const LIMIT: Duration = Duration::from_millis(50);
 const ASK_AFTER: Duration = Duration::from_secs(1);
 const OLD_AFTER: Duration = Duration::from_secs(3);
 
+/// Addresses change rarely, so members are asked for them again only after this time.
+const ADDRESSES_OLD_AFTER: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Serialize, Deserialize)]
 struct View {
     id: NodeId,
@@ -91,6 +94,16 @@ pub async fn refresh(context: &Context) {
     };
     let members = context.mesh.members();
     futures::future::join_all(members.iter().filter(|member| context.mesh.is_connected(**member)).map(ask)).await;
+}
+
+/// Asks the other members, unless each connected one has told its addresses lately.
+pub async fn refresh_addresses(context: &Context) {
+    let is_known = |member: &NodeId| {
+        context.member_views.views.lock().get(member).is_some_and(|(at, _)| at.elapsed() < ADDRESSES_OLD_AFTER)
+    };
+    if context.mesh.members().iter().any(|member| context.mesh.is_connected(*member) && !is_known(member)) {
+        refresh(context).await;
+    }
 }
 
 /// This node's answer to another one, which has sent its own view.

@@ -21,7 +21,7 @@ use super::problem::{Code, Problem};
 use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
 use super::route::Route;
 use super::shares::{Holder, Pool};
-use super::{Api, Context, catch_up, consistency, origins, params, respond, session, token_ends};
+use super::{Api, Context, addresses, catch_up, consistency, origins, params, respond, session, token_ends};
 
 /// The routes and what their handlers need.
 pub struct Router {
@@ -226,7 +226,11 @@ impl Router {
         inbound.before.applied = (route.method == Method::GET).then(|| client.read(State::applied));
         self.check_job(route, &request).await?;
         let warning = request.caller.token.as_ref().and_then(|token| token_ends::for_user(token, client.log_now()));
-        let response = caller::scope(request.caller.caller, (route.handler)(self.api.clone(), request)).await?;
+        let asks_for_members = addresses::asks_for_members(&request);
+        let mut response = caller::scope(request.caller.caller, (route.handler)(self.api.clone(), request)).await?;
+        if asks_for_members && let Some(members) = addresses::members(&self.api.context).await {
+            response.headers_mut().insert(addresses::HEADER, members);
+        }
         Ok(respond::with_warning(response, warning))
     }
 
