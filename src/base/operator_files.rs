@@ -73,6 +73,7 @@ pub fn shown_path(path: &Path) -> &Path {
     let text = path.to_string_lossy();
     let is_secret =
         ["ciro_t_", "ciro_w_", "ciro1"].iter().any(|start| text.contains(start)) && !text.contains(['/', '.']);
+    let is_secret = is_secret || ciro_domain::access::Invitation::is_in(&text);
     if is_secret && !path.exists() { Path::new("(a secret in place of a file's name)") } else { path }
 }
 

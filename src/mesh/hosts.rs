@@ -88,14 +88,13 @@ pub async fn answers_at(address: &str) -> Option<bool> {
     Some(find(&[Host { name, port }]).await.iter().any(|(found, _)| *found == peer))
 }
 
-/// A sentence about another peer that answers at one of these multiaddrs, if none of the named peers does.
-pub async fn other_peer_at(addresses: &[(PeerId, String)]) -> Option<String> {
+/// Whether another peer answers at one of these multiaddrs, and none of the named peers does.
+pub async fn has_other_peer(addresses: &[(PeerId, String)]) -> bool {
     let host = |(_, address): &(PeerId, String)| host_and_port(&parse_persistent(address).ok()?.0);
     let hosts: Vec<Host> = addresses.iter().filter_map(host).map(|(name, port)| Host { name, port }).collect();
     let found = find(&hosts).await;
     let is_named = |peer: &PeerId| addresses.iter().any(|(named, _)| named == peer);
-    let (_, other) = found.first().filter(|_| !found.iter().any(|(peer, _)| is_named(peer)))?;
-    Some(format!("another server than the named node answers at that address: {other}"))
+    !found.is_empty() && !found.iter().any(|(peer, _)| is_named(peer))
 }
 
 /// For each of the hosts that has none of the peers `found`, a sentence with the reason.

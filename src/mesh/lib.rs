@@ -41,7 +41,7 @@ pub use distance::transfer_time;
 pub use gossip::{Gossip, Validation};
 pub use handle::{Handle, Inbox, start, start_light, start_with_metrics};
 
-pub use hosts::{Host, answers_at, find, other_peer_at, unanswered};
+pub use hosts::{Host, answers_at, find, has_other_peer, unanswered};
 pub use identity::{Identity, verify};
 pub use inbound::{BUSY, Reply, Request};
 pub use learn_network::learn_network;

@@ -48,6 +48,8 @@ pub enum Order {
     Reload,
     Trial,
     ClearCache,
+    /// The worker turns to the coordinators that its configuration names now.
+    Move,
     Stop,
     StopWhenIdle,
 }
@@ -151,6 +153,12 @@ impl Server {
                     need_restart
                 })))
             }
+            Order::Move => {
+                let read = Tasks::new().spawn_blocking(move || settings.read_again()).await.ok()?;
+                let destination = read.map(|(new, _)| new.coordinators).ok().filter(|it| !it.is_empty())?;
+                self.monitor.moves.send_replace(destination);
+                None
+            }
             Order::Trial => {
                 let (executor, kinds) = (&started?.1.executor, &settings.capabilities.job_types);
                 Some(Outcome::Tried(
@@ -171,7 +179,7 @@ impl Server {
         gate.is_paused = is_paused;
         gate.hands_back = is_paused && (gate.hands_back || order == Order::HandBack);
         match order {
-            Order::Status | Order::HandBack | Order::Reload | Order::Trial | Order::ClearCache => {}
+            Order::Status | Order::HandBack | Order::Reload | Order::Trial | Order::ClearCache | Order::Move => {}
             Order::Resume => gate.stops_when_idle = false,
             Order::StopWhenIdle => gate.stops_when_idle = true,
             Order::Stop => self.stop.cancel(),

@@ -1,6 +1,6 @@
 //! The known coordinators, and which one to ask next.
 //!
-//! Configured coordinators are permanent, also those that were found at a configured host name. The others are those of
+//! Configured coordinators stay until a [move](super::moving), also those that were found at a configured host name. The others are those of
 //! the last announcement or answer to a registration, so the list follows the cluster and stays bounded. It is saved on disk. A worker takes orders
 //! only from listed peers. It opens no port, so every announcement arrives through a coordinator that it dialled, and
 //! coordinators forward only announcements of members.
@@ -64,6 +64,12 @@ impl Coordinators {
         let configured = configured.iter().map(|(peer, _)| *peer).collect();
         let inner = Arc::new(Mutex::new(Inner { configured, learned, ..Inner::default() }));
         Self { inner, changed: Arc::default(), path }
+    }
+
+    /// Forgets all coordinators but these.
+    pub fn replace(&self, configured: &[(PeerId, String)]) {
+        *self.lock() = Inner { configured: configured.iter().map(|(peer, _)| *peer).collect(), ..Inner::default() };
+        self.changed.notify_one();
     }
 
     /// Learned addresses, to be dialled in addition to the configured ones.

@@ -44,6 +44,7 @@ pub mod inputs;
 pub mod job_logs;
 mod machine;
 mod monitor;
+pub mod moving;
 pub mod outbox;
 mod outbox_log;
 mod output_server;

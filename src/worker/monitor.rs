@@ -23,6 +23,7 @@ use super::attempt::AttemptRunner;
 use super::coordinator_client::CoordinatorClient;
 use super::disk::Cleaner;
 use super::gate::Gate;
+use super::moving::{self, Destination};
 use super::price_list::PriceList;
 use super::settings::Settings;
 use super::share::Share;
@@ -49,6 +50,8 @@ pub(super) struct Monitor {
     job_types: Vec<String>,
     /// Settings that the owner has reloaded, until the agent takes them.
     pub reloaded: Mutex<Option<Settings>>,
+    /// Where the owner has moved the worker.
+    pub moves: watch::Sender<Destination>,
     /// Set when the agent starts.
     pub started_parts: OnceLock<(Cleaner, Arc<AttemptRunner>)>,
     typed: Mutex<Typed>,
@@ -95,6 +98,7 @@ impl Monitor {
             fixed,
             job_types: capabilities.job_types.clone(),
             reloaded: Mutex::default(),
+            moves: watch::Sender::default(),
             started_parts: OnceLock::new(),
             typed: Mutex::new(Typed::of(settings)),
             started: clock::instant(),
@@ -232,7 +236,9 @@ impl Monitor {
     fn blocking_causes(&self, answer: &Result<Option<Standing>, String>) -> Vec<Cause> {
         let mut all = self.gate.lock().causes(clock::now());
         match answer {
-            Err(why) => all.push(Cause::new("no_coordinator", format!("no coordinator answers: {why}"))),
+            Err(why) => {
+                all.push(Cause::new("no_coordinator", format!("no coordinator answers: {why}. {}", moving::ADVICE)));
+            }
             Ok(standing) => {
                 let problem = self.typed.lock().price_list.problem(self.currency.borrow().as_ref());
                 all.extend(problem.map(|problem| Cause::new("invalid_price", format!("the price {problem}"))));

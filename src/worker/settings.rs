@@ -200,6 +200,9 @@ fn coordinators(layered: &Layered) -> Result<Vec<(PeerId, String)>, config::Erro
         let detail = "the list is empty: set at least one address, such as \"node-1.example\", or use --coordinator";
         return Err(layered.refuse("network.coordinators", detail));
     }
+    if addresses.iter().any(|address| ciro_domain::access::Invitation::is_in(address)) {
+        return Err(layered.refuse("network.coordinators", "this is an invitation: use it with `ciro-worker join`"));
+    }
     let parse = |address: &String| {
         let address = bare(address);
         let peer = parse_peer(address).ok_or_else(|| {
@@ -214,7 +217,7 @@ fn coordinators(layered: &Layered) -> Result<Vec<(PeerId, String)>, config::Erro
 }
 
 /// The peer id at the end of a multiaddr.
-pub(super) fn parse_peer(address: &str) -> Option<PeerId> {
+pub fn parse_peer(address: &str) -> Option<PeerId> {
     let (transport, peer) = address.rsplit_once("/p2p/")?;
     if !transport.starts_with('/') { None } else { peer.parse().ok() }
 }

@@ -24,6 +24,7 @@ use super::coordinators::Coordinators;
 use super::executor::{self, Action, Executor, Workspace};
 use super::machine::Gauge;
 use super::monitor::Monitor;
+use super::moving::{self, Destination, LEARNED_FILE};
 use super::outbox::Outbox;
 use super::output_server::OutputServer;
 use super::registrar::{Registrar, Registration, register};
@@ -107,10 +108,17 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Erro
     ended
 }
 
-async fn work(settings: Settings, monitor: Arc<Monitor>, stop: &CancellationToken) -> Result<(), Error> {
-    let Some(settings) = with_network(settings, stop).await? else { return Ok(()) };
+async fn work(mut settings: Settings, monitor: Arc<Monitor>, stop: &CancellationToken) -> Result<(), Error> {
+    let mut moves = monitor.moves.subscribe();
+    let completed = loop {
+        tokio::select! {
+            completed = with_network(settings.clone(), stop) => break completed?,
+            destination = moving::next(&mut moves) => (settings.coordinators, settings.hosts) = (destination, vec![]),
+        }
+    };
+    let Some(settings) = completed else { return Ok(()) };
     let tasks = Tasks::new();
-    let ended = open(settings, monitor, &tasks).await?.run(stop, &tasks).await;
+    let ended = open(settings, monitor, moves, &tasks).await?.run(stop, &tasks).await;
     info!("stopped");
     ended
 }
@@ -144,13 +152,15 @@ pub(super) async fn with_network(settings: Settings, stop: &CancellationToken) -
         tokio::select! {
             completed = ask_coordinators(settings.clone()) => return completed.map(Some),
             () = stop.cancelled() => return Ok(None),
-            () = tokio::time::sleep(UNANSWERED) => warn!("no coordinator answers yet: check their addresses. {ADVICE}"),
+            () = tokio::time::sleep(UNANSWERED) => {
+                warn!("no coordinator answers yet: check their addresses. {ADVICE}. {}", moving::ADVICE);
+            }
         }
     }
 }
 
 async fn ask_coordinators(mut settings: Settings) -> Result<Settings, Error> {
-    let remembered = settings.data_dir.join("coordinators.json");
+    let remembered = settings.data_dir.join(LEARNED_FILE);
     let knows_none = Coordinators::new(&settings.coordinators, remembered.clone()).all(|_| true).is_empty();
     settings.coordinators.extend(mesh::find(&settings.hosts).await);
     if knows_none && settings.coordinators.is_empty() {
@@ -258,7 +268,12 @@ pub(super) async fn lock(directory: &Path) -> Result<Flock<File>, Error> {
     }
 }
 
-async fn open(settings: Settings, monitor: Arc<Monitor>, tasks: &Tasks) -> Result<RunningWorker, Error> {
+async fn open(
+    settings: Settings,
+    monitor: Arc<Monitor>,
+    moves: watch::Receiver<Destination>,
+    tasks: &Tasks,
+) -> Result<RunningWorker, Error> {
     let directory = settings.data_dir.clone();
     let worker_file = directory.join("worker.json");
     files::remove(&worker_file).map_err(|source| Error::File {
@@ -269,10 +284,11 @@ async fn open(settings: Settings, monitor: Arc<Monitor>, tasks: &Tasks) -> Resul
     let identity = Identity::load_or_create(&directory.join("worker.key"))?;
     let outbox = Outbox::open(&directory.join("outbox"))?;
     let (running_attempts, workspace) = recover(&settings, &outbox, identity.id()).await?;
-    let coordinators = Coordinators::new(&settings.coordinators, directory.join("coordinators.json"));
+    let coordinators = Coordinators::new(&settings.coordinators, directory.join(LEARNED_FILE));
     let mesh = mesh::start(identity.clone(), mesh_options(&settings, &coordinators), tasks).await?;
     tasks.spawn_until_stopped("coordinators", coordinators.clone().keep(tasks.clone()));
-    tasks.spawn_until_stopped("hosts", coordinators.clone().follow_hosts(settings.hosts.clone(), mesh.0.clone()));
+    let follow = moving::follow(coordinators.clone(), settings.hosts.clone(), moves, mesh.0.clone());
+    tasks.spawn_until_stopped("hosts", follow);
     let (stores, gauge) = (open_stores(&settings, tasks)?, Gauge::new(directory));
     let (detected, gpus) = watch::channel(settings.gpus.clone());
     let [own, resting] = [(); 2].map(|()| Arc::clone(&monitor));

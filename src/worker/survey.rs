@@ -38,15 +38,28 @@ pub struct Cluster {
 ///
 /// Says why none has answered.
 pub async fn cluster(settings: Settings, is_joining: bool) -> Result<Cluster, String> {
+    ask_in_time(settings, is_joining, Identity::from_secret(rand::random())).await
+}
+
+/// Asks with a worker's own key, so `needs_invitation` tells whether that worker does. It must not be connected there.
+///
+/// # Errors
+///
+/// Says why none has answered.
+pub async fn cluster_of_worker(settings: Settings, worker: Identity) -> Result<Cluster, String> {
+    ask_in_time(settings, true, worker).await
+}
+
+async fn ask_in_time(settings: Settings, is_joining: bool, asker: Identity) -> Result<Cluster, String> {
     let tasks = Tasks::new();
-    let answer = tokio::time::timeout(ANSWER_LIMIT, ask(settings, is_joining, &tasks)).await;
+    let answer = tokio::time::timeout(ANSWER_LIMIT, ask(settings, is_joining, asker, &tasks)).await;
     tasks.cancel();
     answer.map_err(|_| format!("no answer within {} s. {ADVICE}", ANSWER_LIMIT.as_secs()))?
 }
 
-async fn ask(mut settings: Settings, is_joining: bool, tasks: &Tasks) -> Result<Cluster, String> {
-    if is_joining && let Some(other) = mesh::other_peer_at(&settings.coordinators).await {
-        return Err(format!("{other}. Nothing was sent to it"));
+async fn ask(mut settings: Settings, is_joining: bool, asker: Identity, tasks: &Tasks) -> Result<Cluster, String> {
+    if is_joining && mesh::has_other_peer(&settings.coordinators).await {
+        return Err("another server than the named node answers at that address. Nothing was sent to it".to_owned());
     }
     settings.coordinators.extend(mesh::find(&settings.hosts).await);
     if settings.coordinators.is_empty() {
@@ -56,8 +69,7 @@ async fn ask(mut settings: Settings, is_joining: bool, tasks: &Tasks) -> Result<
     let network =
         mesh::learn_network(&Identity::from_secret(rand::random()), mesh_options(&settings, &coordinators)).await;
     settings.network = network.map_err(|error| error.to_string())?;
-    let started =
-        mesh::start(Identity::from_secret(rand::random()), mesh_options(&settings, &coordinators), tasks).await;
+    let started = mesh::start(asker, mesh_options(&settings, &coordinators), tasks).await;
     let (mesh, _inbox) = started.map_err(|error| error.to_string())?;
     let client = CoordinatorClient { mesh, coordinators, tasks: tasks.clone() };
     let invitation = settings.invitation.filter(|_| is_joining).map(|it| it.id().0.to_vec()).unwrap_or_default();
