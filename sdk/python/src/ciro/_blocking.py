@@ -110,6 +110,7 @@ class Client:
         secret = (token or "").encode()
         if invitation := invitation_in(nodes):
             named, secret = tuple(invitation.urls), invitation.secret
+            self._loop.run(self._twin._transport.try_to_log_in())
         self._name: _ClientName = (named, hashlib.sha256(secret).digest())
         _arguments[self._name] = (nodes, token)
 

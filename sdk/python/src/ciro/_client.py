@@ -39,11 +39,12 @@ class AsyncClient:
     def __init__(
         self, nodes: str | Sequence[str] | None = None, *, token: str | None = None, patience: float = 120
     ) -> None:
-        self._transport = Transport(*find_nodes(nodes, token), patience)
+        self._transport = Transport(find_nodes(nodes, token), patience)
         self._ends, self._uploads = Ends(self._transport), Uploads(self._transport)
         self._launcher = Launcher(self._transport, self._ends, self._uploads)
 
     async def __aenter__(self) -> Self:
+        await self._transport.try_to_log_in()
         return self
 
     async def __aexit__(self, *_: object) -> None:

@@ -11,6 +11,11 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from ._errors import VerificationError
 
+MOVED = (
+    "If the cluster has moved or was restored, run `ciro-coordinator move ADDRESS...` or `python -m ciro move "
+    "ADDRESS...` with the addresses from its administrator, who gets them from `cluster address`."
+)
+
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 
 # A peer id is this multihash header and the key.
@@ -66,5 +71,5 @@ class NodeCertificate(aiohttp.Fingerprint):
         signatures = [it.value.public_bytes()[-64:] for it in certificate.extensions if it.oid == _SIGNED_KEY]
         if not any(has_signed(self._peer_id, b"libp2p-tls-handshake:" + key, it) for it in signatures):
             transport.abort()
-            hint = "`ciro-coordinator --local status` on the node shows its peer id."
+            hint = f"Nothing was sent to it. {MOVED}"
             raise VerificationError("wrong_node", f"the node's certificate is not that of {self._peer_id}", hint)

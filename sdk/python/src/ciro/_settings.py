@@ -1,6 +1,7 @@
 """The nodes and the token, found as the command line finds them.
 
-A stored token goes only to the nodes that it was stored with.
+A stored token goes only to the nodes that it was stored with, to the members that they have named, and to a node that
+proves one of their peer ids.
 """
 
 import os
@@ -8,17 +9,20 @@ import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from ._errors import CiroError
-from ._identity import NodeCertificate, key_of
-from ._login import Invitation, invitation_in, stored_login
+from ._identity import NodeCertificate
+from ._login import Invitation, Login, has_invitation, invitation_in, stored_login
+from ._members import Members
+from ._urls import peer_id_in, split
 
 _DEFAULT_NODE = "http://127.0.0.1:8080"
 
 
 @dataclass
 class Node:
+    # As it was named, with its peer id.
+    name: str
     url: str
     tls: ssl.SSLContext | NodeCertificate | bool
     token: str | None = field(repr=False)
@@ -30,24 +34,50 @@ class Node:
             self.token = _token(self.token_file.read_text(encoding="utf-8-sig"))
 
 
-def find_nodes(named: str | Sequence[str] | None, token: str | None) -> tuple[list[Node], Invitation | None]:
-    """The nodes, and the invitation that gives their token, if one was named."""
+@dataclass
+class Cluster:
+    nodes: list[Node]
+    # Set if the nodes are those of a login.
+    members: Members | None = None
+    # It is still to be exchanged for the nodes' token.
+    invitation: Invitation | None = None
+
+
+def find_nodes(named: str | Sequence[str] | None, token: str | None) -> Cluster:
     named = named or os.environ.get("CIRO_NODE", "")
     if invitation := invitation_in(named):
-        return [_node(url, None, None) for url in invitation.urls], invitation
+        login = invitation.earlier_login()
+        cluster = of_login(login, None) if login else Cluster([node_at(url, None) for url in invitation.urls])
+        return Cluster(cluster.nodes, cluster.members, invitation)
     urls = [url.strip() for url in (named.split(",") if isinstance(named, str) else named) if url.strip()]
+    token, token_file = _given_token(token)
+    login = None if urls and token else stored_login()
+    if login and not urls:
+        return of_login(login, token or _token(login.token), token_file)
+    nodes = [node_at(url, token, token_file) for url in urls or [_DEFAULT_NODE]]
+    if login:
+        own = [*login.urls, *Members(login).urls()]
+        addresses, peer_ids = {split(url)[0] for url in own}, {peer_id_in(url) for url in own} - {None}
+        for node in nodes:
+            if node.url in addresses or peer_id_in(node.name) in peer_ids:
+                node.token = _token(login.token)
+    return Cluster(nodes)
+
+
+def of_login(login: Login, token: str | None, token_file: Path | None = None) -> Cluster:
+    members = Members(login)
+    return Cluster([node_at(url, token, token_file) for url in members.urls()], members)
+
+
+def _given_token(token: str | None) -> tuple[str | None, Path | None]:
     token_file = None
     if not token and (path := os.environ.get("CIRO_TOKEN_FILE", "").strip()):
+        if has_invitation(path):
+            raise CiroError("invalid_token", "CIRO_TOKEN_FILE has an invitation", "Pass it to Client().")
         token_file = Path(path)
         token = token_file.read_text(encoding="utf-8-sig")
     token = token or os.environ.get("CIRO_TOKEN", "").strip()
-    login = None if urls and token else stored_login()
-    urls = urls or (login.urls if login else [_DEFAULT_NODE])
-    nodes = [_node(url, _token(token) if token else None, token_file) for url in urls]
-    for node in nodes:
-        if not token and login and node.url in [_split(url)[0] for url in login.urls]:
-            node.token = _token(login.token)
-    return nodes, None
+    return _token(token) if token else None, token_file
 
 
 def _token(text: str) -> str:
@@ -57,26 +87,13 @@ def _token(text: str) -> str:
     return token
 
 
-def _split(text: str) -> tuple[str, str | None]:
-    """The URL without a peer id and a slash at its end, and the peer id."""
-    try:
-        url = urlsplit(text if "://" in text else f"http://{text}")
-        is_valid = url.scheme in ("http", "https") and url.hostname and url.port != 0 and not url.password
-        if is_valid and (not url.username or (url.scheme == "https" and key_of(url.username))):
-            return f"{url.scheme}://{url.netloc.rpartition('@')[2]}{url.path.rstrip('/')}", url.username
-    except ValueError:
-        pass
-    hint = "Expected http://HOST:PORT, https://HOST:PORT or https://PEER_ID@HOST:PORT."
-    raise CiroError("invalid_node", f"{text.rpartition('@')[2]!r} is not the URL of a node", hint)
-
-
-def _node(text: str, token: str | None, token_file: Path | None) -> Node:
-    url, peer_id = _split(text)
+def node_at(text: str, token: str | None, token_file: Path | None = None) -> Node:
+    url, peer_id = split(text)
     if peer_id:
-        return Node(url, NodeCertificate(peer_id), token, token_file)
+        return Node(text, url, NodeCertificate(peer_id), token, token_file)
     if url.startswith("http:"):
-        return Node(url, True, token, token_file)
+        return Node(text, url, True, token, token_file)
     tls = ssl.create_default_context()
     if certificate := os.environ.get("CIRO_CLIENT_CERTIFICATE"):
         tls.load_cert_chain(certificate)
-    return Node(url, tls, token, token_file)
+    return Node(text, url, tls, token, token_file)

@@ -22,8 +22,11 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from ._errors import ApiError, CiroError, Unreachable, VerificationError
-from ._login import Invitation
-from ._settings import Node
+from ._identity import MOVED
+from ._login import Login
+from ._members import HEADER as MEMBERS
+from ._members import Members
+from ._settings import Cluster, Node, node_at
 
 log = logging.getLogger("ciro")
 
@@ -48,10 +51,11 @@ _CONNECTIONS_MAX = 80
 
 
 class Transport:
-    def __init__(self, nodes: list[Node], invitation: Invitation | None, patience: float) -> None:
+    def __init__(self, cluster: Cluster, patience: float) -> None:
         self.patience = patience
-        self._invitation, self._logging_in = invitation, asyncio.Lock()
-        self._nodes, self._current = nodes, 0
+        self._invitation, self._logging_in = cluster.invitation, asyncio.Lock()
+        self._nodes, self._members = cluster.nodes, cluster.members
+        self._current = self._place_of(cluster.members.first if cluster.members else None)
         # By whether their requests wait.
         self._pools: dict[bool, aiohttp.ClientSession] = {}
         self._is_closed = self._has_answered = False
@@ -92,17 +96,38 @@ class Transport:
         if str(response.url).startswith(f"{self._nodes[self._current].url}/"):
             self._turn_from(self._nodes[self._current])
 
-    async def _log_in(self) -> None:
+    async def try_to_log_in(self) -> None:
+        """Asks each node once, so that an invitation becomes the login even if no request follows.
+
+        The first request tries again, and raises the error.
+        """
+        try:
+            await self._log_in(patience=0)
+        except (CiroError, OSError) as error:
+            log.warning("the invitation has given no login: %s", error)
+
+    async def _log_in(self, patience: float | None = None) -> None:
         """Exchanges the invitation for a token, before the first request."""
         async with self._logging_in:
             if not (invitation := self._invitation):
                 return
             body, headers = await asyncio.to_thread(invitation.request), {"Content-Type": "application/json"}
-            token = (await self._repeat("POST", "/access/login", None, body, headers, None, False))["token"]
+            token = (await self._repeat("POST", "/access/login", None, body, headers, patience, False))["token"]
             for node in self._nodes:
                 node.token = token
-            await asyncio.to_thread(invitation.keep, token)
+            is_stored = await asyncio.to_thread(invitation.keep, token)
+            self._members = self._members or Members(Login(invitation.urls, token), is_stored=is_stored)
             self._invitation = None
+
+    def _place_of(self, name: str | None) -> int:
+        return next((place for place, node in enumerate(self._nodes) if node.name == name), 0)
+
+    def _follow(self, node: Node, listed: str | None) -> None:
+        """Takes the members that a node has named."""
+        if self._members and self._members.note_answer(node.name, listed):
+            known, current = {it.name: it for it in self._nodes}, self._nodes[self._current]
+            self._nodes = [known.get(url) or node_at(url, node.token, node.token_file) for url in self._members.urls()]
+            self._current = self._place_of(current.name)
 
     def _turn_from(self, node: Node) -> None:
         if self._nodes[self._current] is node:
@@ -120,6 +145,7 @@ class Transport:
         repeats_breaks: bool = True,
     ) -> Any:
         retries = Retries(self.patience if patience is None else patience, len(self._nodes))
+        distrusted: set[str] = set()
         while True:
             node, retry_after = self._nodes[self._current], 0.0
             token = node.token
@@ -133,11 +159,15 @@ class Transport:
                     return answer
                 error, seconds = answer, response.headers.get("Retry-After", "")
                 retry_after = float(seconds) if seconds.isdigit() else 0
-            except aiohttp.ClientConnectorCertificateError as wrong:
-                hint = "Use an invitation, name the CA in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
-                raise VerificationError("untrusted_node", f"{node.url}: {wrong.certificate_error}", hint) from None
+            except (aiohttp.ClientConnectorCertificateError, VerificationError) as wrong:
+                error = _distrust(node, wrong)
+                distrusted.add(node.name)
+                # Another server may have taken the address of one member.
+                if not self._members or all(it.name in distrusted for it in self._nodes):
+                    raise error from None
             except BROKEN as broken:
-                error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", _advice(node))
+                advice = f"Check the network. {MOVED}" if self._members else _advice(node)
+                error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", advice)
                 if not repeats_breaks:
                     raise error from None
             if error.code in NO_ROOM:
@@ -148,6 +178,8 @@ class Transport:
             if node.token == token:
                 if isinstance(error, ApiError) and (error.status < 500 or error.code == "log_unreachable"):
                     raise error
+                if self._members and not isinstance(error, ApiError):
+                    self._members.has_failed = True
                 self._turn_from(node)
                 await retries.pause(error, retry_after, None if self._has_answered else _FIRST_PATIENCE_SECS)
 
@@ -169,6 +201,8 @@ class Transport:
         headers = {"User-Agent": "ciro-python", **headers}
         if node.token:
             headers["Authorization"] = f"Bearer {node.token}"
+        if self._members and self._members.are_wanted():
+            headers[MEMBERS] = "list"
         if self._session:
             headers["X-Ciro-Session"] = self._session
         # The limit of silence begins only when the body is sent.
@@ -186,6 +220,8 @@ class Transport:
             timeout=aiohttp.ClientTimeout(total=total, sock_connect=_CONNECT_SECS, sock_read=_SILENCE_SECS),
         )
         self._note_session(response.headers)
+        if response.status < 300:
+            self._follow(node, response.headers.get(MEMBERS))
         for warning in set(response.headers.getall("X-Ciro-Warning", [])) - self._warnings:
             self._warnings.add(warning)
             log.warning("%s", warning)
@@ -208,6 +244,13 @@ async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandler
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as broken:
         raise aiohttp.ClientConnectionError(str(broken)) from broken
+
+
+def _distrust(node: Node, wrong: aiohttp.ClientConnectorCertificateError | VerificationError) -> CiroError:
+    if isinstance(wrong, VerificationError):
+        return wrong
+    hint = "Use an invitation, name the CA in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
+    return VerificationError("untrusted_node", f"{node.url}: {wrong.certificate_error}", hint)
 
 
 def _advice(node: Node) -> str:
