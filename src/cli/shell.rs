@@ -73,8 +73,9 @@ pub(super) const JOB_TYPE: &str = "ciro_sh";
 pub fn main() -> ExitCode {
     let usual = std::env::var("CIRO_SH").unwrap_or_default();
     let ended = invocation::parse(std::env::args_os().skip(1).collect(), &usual).and_then(|parsed| match parsed {
-        Some((_, line)) if nested::is_wrapper_of_parallel(&line) => Err(nested::run_here(&line)),
-        Some((options, line)) => super::block_on(run(&options, &line, current_umask())),
+        Some((options, line)) => {
+            nested::unwrap(&line).and_then(|()| super::block_on(run(&options, &line, current_umask())))
+        }
         None => output::line(invocation::USAGE).map(|()| 0),
     });
     ExitCode::from(ended.unwrap_or_else(|failure| {

@@ -48,7 +48,7 @@ pub enum Purpose {
 pub struct Tree {
     pub entries: Entries,
     pub bytes: u64,
-    ignored: Vec<PathBuf>,
+    pub ignored: Vec<PathBuf>,
     /// Those of `ignored` that only git's files leave out.
     pub ignored_by_git: Vec<PathBuf>,
     /// The entries that are neither files nor directories, nor links to files.

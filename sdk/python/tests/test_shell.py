@@ -131,7 +131,7 @@ def forge(path, entries):
     entries = {"status": "0", "tree": None, "tree/sub": None, "tree/new": "x"} | entries
     places = {"tree/Makefile": "", "tree/sub/file": "", ".ended": ""} | entries
     kinds = {name: "41ed" if text is None else "81a4" for name, text in places.items() if name != "status"}
-    after = "".join(f"{kind} 1 0 0:0|./{name}\n" for name, kind in kinds.items())
+    after = "".join(f"{kind} 1 0 0:0 1|./{name}\n" for name, kind in kinds.items())
     entries = {name if name == "status" else f"files/{name}": text for name, text in entries.items()}
     entries |= {"after": after, "stdout": ""}
     with tarfile.open(path, "w", format=tarfile.GNU_FORMAT) as archive:

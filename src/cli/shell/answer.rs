@@ -58,7 +58,10 @@ fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), 
     let changes = rights.allowed(changes)?;
     let mut changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
     rights.check_appended(&changes)?;
-    deletions::check(&mut changes, &request.names, request.reading.may_copy, view)?;
+    deletions::check(&changes, &request.names, request.reading.may_copy, view)?;
+    if request.terms.is_trusted {
+        changes::note_renames(&mut changes, listings);
+    }
     let removed = deletions::removed_by_name(&request.names, view);
     let keeps_file = |place: &Path| rights.is_target(place) && !removed.contains(place);
     writing::write(&changes, snapshot.time_of_outputs(&changes, now), &keeps_file)

@@ -3,6 +3,7 @@
 //! A change that cannot be repeated exactly on this machine is refused here. [Rights](super::rights) and
 //! [conflicts](super::conflicts) are judged afterwards.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
@@ -26,7 +27,9 @@ pub(super) struct Change {
     /// `None`: it stays.
     pub mode: Option<u32>,
     pub time: Option<When>,
-    /// The local file that already has the new bytes, and is removed.
+    /// The line has put another file at this place, instead of writing to the old one.
+    pub is_other_file: bool,
+    /// The local file that already has the new bytes, and leaves its place.
     pub renamed_from: Option<PathBuf>,
 }
 
@@ -77,6 +80,20 @@ pub(super) fn find(view: &View, report: &Report, listings: &Listings) -> Result<
     Ok(changes)
 }
 
+/// Notes the files that were only renamed. Programs may have them open, so they are renamed here too.
+pub(super) fn note_renames(changes: &mut [Change], listings: &Listings) {
+    let has_left =
+        |change: &&Change| change.edit == Edit::Remove || change.is_other_file && change.edit != Edit::Adjust;
+    let old_inode = |change: &Change| Some((listings.before.get(&change.place)?.inode, change.local.clone()));
+    let mut left = BTreeMap::from_iter(changes.iter().filter(has_left).filter_map(old_inode));
+    for change in changes {
+        if let (Edit::Write(file), Some(listed)) = (&change.edit, listings.after.get(&change.place)) {
+            let is_equal = |old: &PathBuf| !old.is_symlink() && begins_with(file, old) && begins_with(old, file);
+            change.renamed_from = left.remove(&listed.inode).filter(is_equal);
+        }
+    }
+}
+
 /// Whether `longer` begins with the bytes of `start`.
 pub(super) fn begins_with(longer: &Path, start: &Path) -> bool {
     let digest = |path: &Path, length: u64| {
@@ -114,7 +131,8 @@ impl Comparison<'_> {
         if !is_new && mode.is_none() && time.is_none() {
             return Ok(None);
         }
-        Ok(Some(Change { mode, time, ..self.change(place, edit)? }))
+        let is_other_file = before.is_some_and(|before| before.inode != listed.inode);
+        Ok(Some(Change { mode, time, is_other_file, ..self.change(place, edit)? }))
     }
 
     fn change(&self, place: &Path, edit: Edit) -> Result<Change, Failure> {
@@ -124,7 +142,15 @@ impl Comparison<'_> {
         if place == Path::new(TREE) && edit != Edit::Adjust || is_root && !self.view.entries.contains_key(place) {
             return Err(outside());
         }
-        Ok(Change { place: place.to_owned(), local, edit, mode: None, time: None, renamed_from: None })
+        Ok(Change {
+            place: place.to_owned(),
+            local,
+            edit,
+            mode: None,
+            time: None,
+            is_other_file: false,
+            renamed_from: None,
+        })
     }
 
     fn edit(&self, place: &Path, listed: &Listed, sent: Option<&Entry>) -> Result<Edit, Failure> {
@@ -160,6 +186,9 @@ impl Comparison<'_> {
             // Only root can write every file, so the line may have failed here.
             Some(_) if listed.user == 0 && eaccess(&local, AccessFlags::W_OK).is_err() => {
                 Err(refusal(&self.view.shown(place), "is read-only here, and the worker is root", "make it writable"))
+            }
+            Some(_) if old.about.mode() & 0o6000 != 0 => {
+                Err(refusal(&self.view.shown(place), "has a setuid or setgid bit, and was written", LOCAL_SHELL))
             }
             Some(file) => Ok(Edit::Write(file)),
             // Another file with the same bytes has replaced a hard link.

@@ -41,7 +41,13 @@ impl Snapshot {
             otherwise_used.extend((name.role != Role::Overwritten || has_noclobber).then(|| place.clone()));
             named.insert(place);
         }
-        let unsent = named.difference(&otherwise_used).filter(|place| !view.entries.contains_key(*place));
+        // In `cp -r d bak && : >d/log`, the line would have read the file.
+        let read = names.of_line.iter().filter(|name| name.role == Role::Argument && name.verb != Verb::MakeIfMissing);
+        let read = BTreeSet::from_iter(read.map(|name| view.route(&name.path).end));
+        let is_unseen = |place: &&PathBuf| {
+            !view.entries.contains_key(*place) && !place.ancestors().any(|above| read.contains(above))
+        };
+        let unsent = named.difference(&otherwise_used).filter(is_unseen);
         let about = |place: &PathBuf| view.local(place)?.symlink_metadata().ok();
         let existing = unsent.filter_map(|place| Some((place.clone(), about(place)?)));
         let overwritten = existing.filter(|(_, about)| about.is_file() && about.nlink() == 1).collect();

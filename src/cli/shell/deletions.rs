@@ -4,46 +4,43 @@
 //! sent. So a file is deleted only if its bytes come back under another name, or if the line names it after `rm` and runs
 //! nothing that could copy it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest as _, Sha256};
 
-use super::changes::{Change, Edit, LOCAL_SHELL, When, refusal};
+use super::changes::{Change, Edit, LOCAL_SHELL, begins_with, refusal};
 use super::names::Names;
 use super::reading::Verb;
-use super::view::{View, time_of};
+use super::view::View;
 use crate::error::Failure;
 
-/// Also notes the files that were only renamed. `may_copy` is that of the line's reading.
-pub(super) fn check(changes: &mut [Change], names: &Names, may_copy: bool, view: &View) -> Result<(), Failure> {
-    let gone = changes.iter().filter(|change| change.edit == Edit::Remove && !is_directory(change));
-    let gone = Vec::from_iter(gone.map(|change| (change.place.clone(), change.local.clone())));
+/// `may_copy` is that of the line's reading.
+pub(super) fn check(changes: &[Change], names: &Names, may_copy: bool, view: &View) -> Result<(), Failure> {
+    // A line that names the worker's home may have put its backup there.
+    let is_lost = |change: &&Change| match &change.edit {
+        Edit::Remove => !is_directory(change),
+        Edit::Write(file) => names.has_home() && change.local.exists() && !begins_with(file, &change.local),
+        _ => false,
+    };
+    let lost = Vec::from_iter(changes.iter().filter(is_lost));
     let removed = removed_by_name(names, view);
-    let copies = copies_among(changes, &gone);
-    for (place, local) in gone {
-        match content(&local).and_then(|content| copies.get(&content)) {
-            Some(copies) => note_rename(changes, copies, local),
-            None if !may_copy && place.ancestors().any(|above| removed.contains(above)) => {}
-            None => {
-                let fix = format!("delete it in a line that runs only rm, or {LOCAL_SHELL}");
-                return Err(refusal(&view.shown(&place), "was deleted, and no copy of it has come back", &fix));
-            }
+    let copies = copies_among(changes, &lost);
+    for change in lost {
+        let is_wanted = !may_copy && change.place.ancestors().any(|above| removed.contains(above));
+        if is_wanted || content(&change.local).is_some_and(|content| copies.contains(&content)) {
+            continue;
         }
+        let name = view.shown(&change.place);
+        if change.edit != Edit::Remove {
+            return Err(refusal(&name, "was overwritten, and a copy in ~ would stay on the worker", LOCAL_SHELL));
+        }
+        let fix = format!("delete it in a line that runs only rm, or {LOCAL_SHELL}");
+        return Err(refusal(&name, "was deleted, and no copy of it has come back", &fix));
     }
     Ok(())
-}
-
-/// A copy that has the time of the old file is that file. Programs may have it open, so it is renamed here too.
-fn note_rename(changes: &mut [Change], copies: &[usize], old: PathBuf) {
-    let time = old.symlink_metadata().ok().map(|about| When::At(time_of(&about)));
-    let is_same =
-        |change: &Change| matches!(change.edit, Edit::Write(_)) && change.time == time && change.renamed_from.is_none();
-    if let Some(at) = copies.iter().find(|at| is_same(&changes[**at])) {
-        changes[*at].renamed_from = Some(old);
-    }
 }
 
 /// The places that the line names after `rm`.
@@ -71,22 +68,16 @@ fn content(path: &Path) -> Option<Content> {
     Some(Content::File(hash.finalize().into()))
 }
 
-/// The numbers of the changes that may be copies of the entries that are gone, by their contents.
-fn copies_among(changes: &[Change], gone: &[(PathBuf, PathBuf)]) -> BTreeMap<Content, Vec<usize>> {
+/// The contents of the changed entries that may be copies of the lost ones.
+fn copies_among(changes: &[Change], lost: &[&Change]) -> BTreeSet<Content> {
     let size = |path: &Path| path.symlink_metadata().ok().filter(|about| about.is_file()).map(|about| about.len());
-    let sizes = BTreeSet::from_iter(gone.iter().filter_map(|(_, local)| size(local)));
+    let sizes = BTreeSet::from_iter(lost.iter().filter_map(|change| size(&change.local)));
     let of_file = |path: &Path| size(path).filter(|size| sizes.contains(size)).and_then(|_| content(path));
-    let mut copies = BTreeMap::<_, Vec<_>>::new();
-    for (at, change) in changes.iter().enumerate() {
-        let content = match &change.edit {
-            Edit::Write(file) => of_file(file),
-            Edit::Adjust => of_file(&change.local),
-            Edit::MakeLink(text) => Some(Content::Link(text.clone())),
-            Edit::Remove | Edit::MakeDirectory => None,
-        };
-        if let Some(content) = content {
-            copies.entry(content).or_default().push(at);
-        }
-    }
-    copies
+    let contents = changes.iter().filter_map(|change| match &change.edit {
+        Edit::Write(file) => of_file(file),
+        Edit::Adjust => of_file(&change.local),
+        Edit::MakeLink(text) => Some(Content::Link(text.clone())),
+        Edit::Remove | Edit::MakeDirectory => None,
+    });
+    contents.collect()
 }

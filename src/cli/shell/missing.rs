@@ -91,7 +91,9 @@ fn paths_in(message: &str) -> Vec<String> {
         _ => message,
     };
     let pieces = pieces(message);
-    let mut paths = Vec::new();
+    // A long name is a whole field, or all that is in quotes.
+    let fields = message.split(':').chain(message.split(['\'', '"', '‘', '’']));
+    let mut paths = Vec::from_iter(fields.map(|field| field.trim().to_owned()));
     for (first, (start, _)) in pieces.iter().enumerate() {
         for (_, end) in pieces[first..].iter().take(PIECES_MAX) {
             let text = &message[*start..*end];

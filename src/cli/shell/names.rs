@@ -88,6 +88,12 @@ impl Names {
         self.on_worker.iter().filter(is_left).map(|(path, _)| path)
     }
 
+    /// Whether the line may write to the worker's home directory.
+    pub fn has_home(&self) -> bool {
+        let may_write = |role: &Role| !matches!(role, Role::Program | Role::Other);
+        self.on_worker.iter().any(|(path, roles)| path.starts_with("~") && roles.iter().any(may_write))
+    }
+
     fn add_text(&mut self, text: &[u8], role: Role, is_sent: bool, of: &Mention, here: &Path) -> Result<(), Failure> {
         // `$PWD` alone is the worker's.
         if text == b"." && of.origin == Origin::Variable {

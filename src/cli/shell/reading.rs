@@ -20,8 +20,8 @@ const SHELLS: [&str; 6] = ["sh", "bash", "dash", "zsh", "eval", "trap"];
 const WILDCARD_OPTIONS: [&str; 4] = ["dotglob", "extglob", "globstar", "nocaseglob"];
 
 /// These cannot put the bytes of a file anywhere, so a line of them leaves no copy on the worker.
-const WITHOUT_COPIES: [&str; 14] =
-    ["rm", "rmdir", "unlink", "mv", "mkdir", "touch", "ls", "echo", "printf", "test", "[", "true", ":", "set"];
+const WITHOUT_COPIES: [&str; 13] =
+    ["rm", "rmdir", "unlink", "mkdir", "touch", "ls", "echo", "printf", "test", "[", "true", ":", "set"];
 
 const INNER_DEPTH_MAX: usize = 4;
 
@@ -56,6 +56,10 @@ pub(super) enum Verb {
     Remove,
     /// `mkdir` without `-p`, which fails if the directory exists.
     MakeNew,
+    /// `mkdir -p`
+    MakeIfMissing,
+    /// `mv`, for all but its last argument.
+    Move,
     Unknown,
 }
 
@@ -76,7 +80,7 @@ pub(super) struct Reading {
     pub assigned: BTreeSet<String>,
     /// The files after `2>`. An unknown name is the empty path.
     pub error_files: BTreeSet<PathBuf>,
-    /// The files after `>`, which get errors too if the line has `2>&1`.
+    /// The files after `>` and `tee`, which get errors too if the line has `2>&1`.
     pub output_files: BTreeSet<PathBuf>,
     pub merges_errors: bool,
     pub runs_make: bool,
@@ -148,6 +152,8 @@ fn verb_of(program: &str, arguments: &[&Word]) -> Verb {
     match program.rsplit('/').next() {
         Some("rm" | "unlink") => Verb::Remove,
         Some("mkdir") if !arguments.iter().any(makes_parents) => Verb::MakeNew,
+        Some("mkdir") => Verb::MakeIfMissing,
+        Some("mv") if !arguments.iter().any(|word| text_of(word).starts_with("-t")) => Verb::Move,
         _ => Verb::Unknown,
     }
 }
@@ -269,19 +275,27 @@ impl Reader<'_> {
         self.mention(program, Role::Program);
         self.reading.may_copy |= !WITHOUT_COPIES.contains(&name.rsplit('/').next().unwrap_or(name));
         let verb = verb_of(name, arguments);
-        for argument in arguments {
-            let count = self.mention(argument, Role::Argument).map_or(0, |texts| texts.len());
-            self.reading.mentions.iter_mut().rev().take(count).for_each(|mention| mention.verb = verb);
+        for (number, argument) in (1..).zip(arguments) {
+            let texts = self.mention(argument, Role::Argument).unwrap_or_default();
+            let verb = if verb == Verb::Move && number == arguments.len() { Verb::Unknown } else { verb };
+            self.reading.mentions.iter_mut().rev().take(texts.len()).for_each(|mention| mention.verb = verb);
+            self.reading.output_files.extend(texts.into_iter().filter(|_| name == "tee").map(path_of));
         }
-        if ["test", "[", "[["].contains(&name) {
-            let tested = arguments.windows(2).filter(|pair| is_keyword(pair[0], "-v"));
-            tested.for_each(|pair| self.expand(&text_of(pair[1])));
-        }
+        self.bare_variables(name, arguments);
         if name == "set" || name == "shopt" {
             arguments.iter().for_each(|word| self.reading.note_option(&text_of(word)));
         }
         if name == "shift" || (name == "set" && arguments.iter().any(|word| is_keyword(word, "--"))) {
             self.scope.forget_arguments();
+        }
+    }
+
+    /// These commands take variables without `$`.
+    fn bare_variables(&mut self, program: &str, arguments: &[&Word]) {
+        let has = |operators: &[&str]| arguments.iter().any(|word| operators.contains(&text_of(word).as_str()));
+        let compares_numbers = program == "[[" && has(&["-eq", "-ne", "-lt", "-le", "-gt", "-ge"]);
+        if program == "let" || compares_numbers || (["test", "[", "[["].contains(&program) && has(&["-v"])) {
+            arguments.iter().flat_map(|word| words::names_in(word)).for_each(|name| self.expand(&name));
         }
     }
 

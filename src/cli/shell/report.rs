@@ -42,6 +42,7 @@ pub(super) struct Listed {
     pub time: Time,
     pub user: u32,
     pub group: u32,
+    pub inode: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,13 +121,14 @@ fn listing(text: &[u8]) -> Option<BTreeMap<PathBuf, Listed>> {
     Some(entries)
 }
 
-/// Reads a text such as `81a4 1 1700000000 0:0 2023-11-14 22:13:20.250000000 +0000`.
+/// Reads a text such as `81a4 1 1700000000 0:0 12 2023-11-14 22:13:20.250000000 +0000`.
 fn listed(text: &str) -> Option<Listed> {
     let mut fields = text.split(' ');
     let mode = u32::from_str_radix(fields.next()?, 16).ok()?;
     let names = fields.next()?.parse().ok()?;
     let seconds: i64 = fields.next()?.parse().ok()?;
     let (user, group) = fields.next()?.split_once(':')?;
+    let inode = fields.next()?.parse().ok()?;
     let fraction = text.split_once('.').and_then(|(_, after)| after.get(..9)?.parse::<u32>().ok());
     let kind = match mode >> 12 {
         0o10 => EntryKind::File,
@@ -135,5 +137,5 @@ fn listed(text: &str) -> Option<Listed> {
         _ => EntryKind::Special,
     };
     let time = Time::from(seconds) * SECOND + Time::from(fraction.unwrap_or(0));
-    Some(Listed { kind, mode: mode & 0o7777, names, time, user: user.parse().ok()?, group: group.parse().ok()? })
+    Some(Listed { kind, mode: mode & 0o7777, names, time, user: user.parse().ok()?, group: group.parse().ok()?, inode })
 }

@@ -181,15 +181,17 @@ impl<'a> Rights<'a> {
 
     fn ungranted(&self, change: &Change, why: &str) -> Failure {
         let name = self.view.shown(&change.place);
+        let directory =
+            change.place.ancestors().find(|above| self.arguments.contains(*above) && above.iter().count() > 1);
+        let result = quoted(&self.view.shown(directory.unwrap_or(&change.place)));
         let fix = match change.place.starts_with(TREE) {
             true if self.terms.is_trusted => {
-                format!("allow it with --out {}, or all files with --in . --out .", quoted(&name))
+                format!("allow it with --out {}, or all files with --in . --out .", result)
             }
-            true if change.edit == Edit::Remove => format!("use --trusted --out {}", quoted(&name)),
-            true => format!(
-                "if the line should write it, add --out {}. For make, use --trusted --in . --out .",
-                quoted(&name)
-            ),
+            true if change.edit == Edit::Remove => format!("use --trusted --out {}", result),
+            true => {
+                format!("if the line should write it, add --out {}. For make, use --trusted --in . --out .", result)
+            }
             false => format!("name the link to it with --out, or {LOCAL_SHELL}"),
         };
         refusal(&name, why, &fix)

@@ -4,13 +4,13 @@
 #   status, stdout   of the line
 #   read             exists if the line has read its standard input
 #   missing          the lines of standard error that have one of the phrases
-#   before, after    the type, mode, number of names, time and owner of each entry
+#   before, after    the type, mode, number of names, time, owner and inode of each entry
 #   links            the name and the text of each link, each with a zero byte at its end
 #   files            all directories, and the files with new bytes. After a failure, only the end of each
 #
 # The empty files .started and .ended show when the line ran, by the worker's clock.
 
-list() { find . -exec stat -c '%f %h %Y %u:%g %y|%n' {} +; }
+list() { find . -exec stat -c '%f %h %Y %u:%g %i %y|%n' {} +; }
 digests() { find . -type f -exec sha256sum {} +; }
 
 unpack() {

@@ -13,8 +13,8 @@ pub(super) struct Scope {
     values: Values,
     /// In the order of the line.
     assigned: Vec<String>,
-    /// The length of `assigned` at the first `&&`, `||` or `|` since the last `;`.
-    before_condition: Option<usize>,
+    /// The length of `assigned` at the first `&&`, `||` or `|` since the last `;`, and the last such operator.
+    before_condition: Option<(usize, &'static str)>,
     blocks: Vec<Block>,
     is_in_pattern: bool,
 }
@@ -24,7 +24,7 @@ pub(super) struct Scope {
 struct Block {
     directory: Option<PathBuf>,
     assigned: usize,
-    before_condition: Option<usize>,
+    before_condition: Option<(usize, &'static str)>,
 }
 
 impl Scope {
@@ -87,18 +87,27 @@ impl Scope {
         true
     }
 
-    pub fn pass_operator(&mut self, operator: &str) {
+    pub fn pass_operator(&mut self, operator: &'static str) {
         match operator {
             _ if self.is_in_pattern => self.is_in_pattern = operator != ")",
             "(" => self.begin_block(),
             ")" => self.directory = self.end_block().and_then(|block| block.directory),
-            "&&" | "||" | "|" | "|&" => self.before_condition = self.before_condition.or(Some(self.assigned.len())),
+            "&&" | "||" | "|" | "|&" => self.pass_condition(operator),
             ";;" | ";&" | ";;&" => {
                 self.begin_branch();
                 self.is_in_pattern = true;
             }
-            _ => self.assigned.truncate(self.before_condition.take().unwrap_or(usize::MAX)),
+            _ => self.assigned.truncate(self.before_condition.take().map_or(usize::MAX, |(length, _)| length)),
         }
+    }
+
+    /// In `a && X=1 || b`, the last command also runs without the assignment.
+    fn pass_condition(&mut self, operator: &'static str) {
+        let (length, last) = self.before_condition.unwrap_or((self.assigned.len(), operator));
+        if last != operator {
+            self.assigned.truncate(length);
+        }
+        self.before_condition = Some((length, operator));
     }
 
     fn begin_block(&mut self) {

@@ -5,11 +5,12 @@
 //! * A file travels only if the line spells it out, `--in` names it, or it is below such a directory or behind such a link.
 //! * What is left out of a named directory is said, unless the user's own patterns or the defaults leave it out of `--in`.
 
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use super::names::{Names, shown};
-use super::reading::Role;
+use super::reading::{Role, Verb};
 use super::view::View;
 use super::words::quoted;
 use crate::error::Failure;
@@ -39,6 +40,7 @@ impl Selection {
         empty_directories(names).filter(|name| here.join(name).is_dir()).for_each(|name| view.add(name));
         let selection = Self { view, excluded: excluded.to_vec(), ignored_by_git: tree.ignored_by_git.clone() };
         selection.check(names)?;
+        selection.check_removed(names, &tree.ignored)?;
         tree.report_names();
         Ok(selection)
     }
@@ -84,6 +86,17 @@ impl Selection {
         let Some(lacking) = used.map(|name| &name.path).find(|path| self.lacks(path, names)) else { return Ok(()) };
         let message = format!("the line uses {}, but does not spell it out as a word", shown(lacking));
         Err(Failure::usage(message).hint(self.fix_for(lacking)))
+    }
+
+    /// `rm -r d && mkdir d` would leave the files of `d` that were not sent.
+    fn check_removed(&self, names: &Names, left_out: &[PathBuf]) -> Result<(), Failure> {
+        let removed = names.of_line.iter().filter(|name| matches!(name.verb, Verb::Remove | Verb::Move));
+        let removed = BTreeSet::from_iter(removed.map(|name| name.path.as_path()));
+        let Some(kept) = left_out.iter().find(|path| path.ancestors().any(|above| removed.contains(above))) else {
+            return Ok(());
+        };
+        let message = format!("the line deletes or moves {}, which is not sent", shown(kept));
+        Err(Failure::usage(message).hint(self.fix_for(kept)))
     }
 
     /// A directory that travels only as the parent of other names lacks its files.

@@ -85,6 +85,13 @@ pub(super) fn is_name(text: &[u8]) -> bool {
     text.first().is_some_and(|first| !first.is_ascii_digit()) && text.iter().all(is_of_name)
 }
 
+/// The variables of a word that is read as arithmetic.
+pub(super) fn names_in(word: &[Part]) -> Vec<String> {
+    let bare = Vec::from_iter(word.iter().map(|part| if let Part::Letter(it) = part { it.byte } else { b' ' }));
+    let names = bare.split(|byte| !is_of_name(byte)).filter(|name| is_name(name));
+    names.map(|name| String::from_utf8_lossy(name).into_owned()).collect()
+}
+
 /// The text as one word for a shell.
 pub(super) fn quoted(text: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_-./+".contains(letter);
@@ -242,6 +249,9 @@ impl<'a> Lexer<'a> {
             return Some(formula);
         } else if self.skip("$(") {
             return Some(Part::Command(self.deeper(|lexer| lexer.tokens(true))));
+        } else if !is_quoted && self.skip("$[") {
+            let operand = self.deeper(|lexer| lexer.in_quotes(Some(b']')));
+            return Some(Part::Formula { names: names_in(&operand), operand, is_default: false });
         } else if self.skip("`") {
             return Some(self.backticks());
         } else if self.skip("${") {
@@ -275,9 +285,11 @@ impl<'a> Lexer<'a> {
             return Part::Variable { name, is_quoted };
         }
         let is_default = [":-", ":=", ":+", "-", "=", "+"].into_iter().any(|operator| self.skip(operator));
+        let is_index = !is_default && !self.rest.starts_with(b":?") && matches!(self.rest.first(), Some(b':' | b'['));
         let operand = self.word(b"}");
         self.next();
-        Part::Formula { names: vec![name], operand, is_default }
+        let indexes = if is_index { names_in(&operand) } else { vec![] };
+        Part::Formula { names: [vec![name], indexes].concat(), operand, is_default }
     }
 
     /// `None` unless the text begins with `opening`, and both of its parentheses close together.
@@ -286,10 +298,7 @@ impl<'a> Lexer<'a> {
         let text = &after[..closing_parenthesis(after)?];
         self.rest = after[text.len()..].strip_prefix(b"))")?;
         let operand = self.inside(text).in_quotes(None);
-        let bare = Vec::from_iter(operand.iter().map(|part| if let Part::Letter(it) = part { it.byte } else { b' ' }));
-        let names = bare.split(|byte| !is_of_name(byte)).filter(|name| is_name(name));
-        let names = names.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
-        Some(Part::Formula { names, operand, is_default: false })
+        Some(Part::Formula { names: names_in(&operand), operand, is_default: false })
     }
 
     fn inside<'b>(&self, text: &'b [u8]) -> Lexer<'b> {

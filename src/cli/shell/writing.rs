@@ -96,7 +96,7 @@ impl<'a> Writer<'a> {
         if let Some(link) = change.renamed_from.as_ref().and_then(link) {
             return Ok(Staged::Renamed(link.into_temp_path()));
         }
-        if let Some(kept) = kept_bytes(&change.local, bytes, is_target)? {
+        if let Some(kept) = kept_bytes(change, bytes, is_target)? {
             let mut space = self.space_in(beside)?;
             io::copy(&mut bytes_after(bytes, kept)?, &mut space)?;
             return Ok(Staged::InPlace { kept, bytes: bytes.to_owned() });
@@ -168,7 +168,7 @@ impl<'a> Writer<'a> {
     fn set_attributes(&self, path: &Path, change: &Change) -> io::Result<()> {
         let about = path.symlink_metadata()?;
         if let Some(mode) = change.mode.filter(|mode| *mode != about.mode() & 0o777) {
-            let kept = if about.is_dir() { about.mode() & 0o7000 } else { 0 };
+            let kept = about.mode() & 0o7000;
             // Some file systems have no modes.
             let set = fs::set_permissions(path, Permissions::from_mode(mode | kept));
             set.or_else(|error| if change.edit == Edit::Adjust { Err(error) } else { Ok(()) })?;
@@ -206,15 +206,18 @@ fn bytes_after(path: &Path, skipped: u64) -> io::Result<File> {
 }
 
 /// `None` if the file is to be replaced. It fails for a target that this user may not write.
-fn kept_bytes(local: &Path, new: &Path, is_target: bool) -> io::Result<Option<u64>> {
-    let Some(old) = local.symlink_metadata().ok().filter(|old| old.is_file() && old.nlink() == 1) else {
+fn kept_bytes(change: &Change, new: &Path, is_target: bool) -> io::Result<Option<u64>> {
+    let local = &change.local;
+    let Some(old) =
+        local.symlink_metadata().ok().filter(|old| old.is_file() && old.nlink() == 1 && !change.is_other_file)
+    else {
         return Ok(None);
     };
-    let is_writable = eaccess(local, AccessFlags::W_OK);
-    if is_target {
-        is_writable?;
-    }
-    let has_grown = is_writable.is_ok() && begins_with(new, local);
+    // A program that runs cannot be opened either.
+    let has_grown = match File::options().append(true).open(local) {
+        Err(error) if is_target => return Err(error),
+        opened => opened.is_ok() && begins_with(new, local),
+    };
     Ok(if has_grown { Some(old.len()) } else { is_target.then_some(0) })
 }
 

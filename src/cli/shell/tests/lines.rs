@@ -86,6 +86,11 @@ fn a_variable_that_is_exported_here_is_passed_or_refused() {
         "trap 'echo $SEED' EXIT",
         "SEED=1 | cat; echo $SEED",
         "[[ -v SEED ]]",
+        "test -e a && SEED=1 || echo $SEED",
+        "echo 1 | read SEED && echo $SEED",
+        "echo ${text:SEED}",
+        "echo $[SEED + 1]",
+        "[[ SEED -gt 2 ]]",
         "echo $'it\\'s' $SEED",
     ] {
         assert_refused(&project, "", line, "--var SEED");
@@ -144,7 +149,11 @@ fn nothing_is_replaced_or_deleted_that_the_line_has_not_seen() {
     );
     assert_refused(&project, "--out log", "sh t.sh", "--in log");
     assert_refused(&project, ALL, "sh t.sh", "!/log");
-    assert_refused(&project, ALL, "rm -r d", "!*.o");
+    for line in ["rm -r d", "rm -rf d && mkdir d", "mv d e && mkdir d"] {
+        assert_refused(&project, ALL, line, "!*.o");
+    }
+    assert_refused(&project, "--trusted --exclude a.o", "cp -r d e && : >d/a.o", "was not sent");
+    assert_refused(&project, "", "echo cp d/b ~/b; : >d/b", "would stay on the worker");
     assert_refused(&project, "--trusted --drop-others", "mv d/b \"$(echo c)1\"", "not named");
     assert_refused(&project, "--exclude log", "echo new >>log", ".ciroignore");
     project.locally("chmod 600 log");
@@ -155,7 +164,7 @@ fn nothing_is_replaced_or_deleted_that_the_line_has_not_seen() {
 #[test]
 fn a_file_is_deleted_only_if_a_copy_comes_back_or_the_line_removes_it_by_name() {
     let setup = "mkdir d; echo 1 >a; echo 2 | tee d/b same >d/c; touch -d @5 same; ln -s \"$PWD/a\" d/absolute";
-    for line in ["rm a; mv d/b c", "mv d/b same", "for n in b c; do rm -f d/$n; done", "rm -r d"] {
+    for line in ["mv d/b c", "mv d/b same", "for n in b c; do rm -f d/$n; done", "rm -r d"] {
         let project = Project::new(setup);
         project.remotely(ALL, line).unwrap_or_else(|failure| panic!("{line}: {failure}"));
         assert!(!project.here.join("d/b").exists(), "{line}");
@@ -164,6 +173,7 @@ fn a_file_is_deleted_only_if_a_copy_comes_back_or_the_line_removes_it_by_name() 
     for line in [
         "HOME=$(dirname \"$PWD\")/..; mv a ~/",
         "cp a \"$(dirname \"$PWD\")/../$(date +%F)\" && rm a",
+        "HOME=$(dirname \"$PWD\")/..; mv d/b ~/ && rm -r d",
         "cat a && rm a",
         "find d -name b -delete",
         "tar cf d.tar d && rm -r d",
@@ -180,7 +190,8 @@ fn a_file_that_others_have_open_is_written_in_place() {
     project.remotely("--trusted", "echo 2 >>log; echo 2 | tee -a grown >out").unwrap();
     assert_eq!(project.locally("stat -c %i log grown out; cat log grown out"), format!("{inodes}1\n2\n1\n2\n2\n"));
     assert_eq!(project.locally("stat -c %Y ."), "5\n");
-    project.remotely("--trusted", "mv log log.1").unwrap();
+    project.remotely("--trusted", "mv log log.0 && : >log").unwrap();
+    project.remotely("--trusted", "mv log.0 log.1").and_then(|_| project.remotely("--trusted", "rm log")).unwrap();
     assert_eq!(project.locally("stat -c %i log.1 grown out; ls -A"), format!("{inodes}grown\nlog.1\nout\n"));
 }
 
@@ -192,6 +203,8 @@ fn what_would_fail_or_differ_here_is_refused() {
     assert_refused(&project, "--trusted", "chmod -t sticky", "sticky bit");
     project.locally("chmod u+s e.sh");
     assert_refused(&project, "--trusted", "chmod u-s e.sh", "setuid");
+    assert_refused(&project, "--trusted", "sed -i s/0/1/ e.sh", "setuid");
+    assert_as_here("touch a; chmod 4755 a", ALL, "chmod o-rx a");
     assert_refused(&project, "--trusted --exclude sticky", "mv d sticky", "was not sent");
     assert_refused(&project, "", "sh e.sh >>log", "another way than by appending");
     project.locally("touch d/x");
@@ -202,11 +215,14 @@ fn what_would_fail_or_differ_here_is_refused() {
 
 #[test]
 fn a_missing_file_is_named_and_a_private_one_is_not_suggested() {
-    let project = Project::new("mkdir sub; touch 'a b' .env directory cat sub/in ../up; echo in >.gitignore");
+    let project = Project::new(
+        "mkdir sub; touch '[1] a b c d e f (g)' 'a b' .env directory cat sub/in ../up; echo in >.gitignore",
+    );
     for (line, words) in [
         ("sh -c 'cat \"a b\"'; true", "--in 'a b'"),
         ("sh -c 'wc <\"a b\"' 2>log; true", "--in 'a b'"),
         ("sh -c 'cat \"a b\"' 2>&1 | cat", "--in 'a b'"),
+        ("sh -c 'cat \"[1] a b c d e f (g)\"' 2>&1 | tee log >/dev/null", "(g)'"),
         ("cd sub; sh -c 'cat \"$PWD/in\"'", "sub/in"),
         ("sh -c 'cat ../up'", "a directory above"),
         ("sh -c 'cat .env'", "it is private"),

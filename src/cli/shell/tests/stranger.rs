@@ -188,7 +188,7 @@ fn forge(request: &Request, claims: &[(PathBuf, Claim)]) -> tempfile::TempDir {
 }
 
 fn listing(entries: &BTreeMap<PathBuf, (u32, i64)>) -> String {
-    entries.iter().map(|(place, (mode, time))| format!("{mode:x} 1 {time} 0:0|./{}\n", place.display())).collect()
+    entries.iter().map(|(place, (mode, time))| format!("{mode:x} 1 {time} 0:0 1|./{}\n", place.display())).collect()
 }
 
 /// `name` is below the directory above the working one.
