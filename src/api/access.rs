@@ -336,7 +336,9 @@ impl From<AccessError> for Problem {
             AccessError::UnknownInvitation => (Code::UnknownInvitation, None),
             AccessError::LastAdmin(_) | AccessError::NoAdminToken => (Code::NeedsAdminToken, None),
             AccessError::TokensFull { .. } | AccessError::ListFull { .. } => (Code::AccessListFull, None),
-            AccessError::CreditRefused(_) | AccessError::BooksRefused(_) => (Code::InvalidField, None),
+            AccessError::CreditRefused(_) | AccessError::BooksRefused(_) => {
+                return Self::new(Code::InvalidField, detail).hint("Nothing was changed.");
+            }
             AccessError::TokenExists(_) | AccessError::WorkerNotAdmitted(_) => (Code::Conflict, None),
         };
         let problem = Self::new(code, detail);

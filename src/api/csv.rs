@@ -26,15 +26,16 @@ pub struct Table<'a> {
     currency: Option<&'a Currency>,
 }
 
-/// Declares that the route answers with a `T`, or with CSV for `format=csv`.
+/// Declares that the route answers with a `T`, or with CSV for `format=csv` and `format=spreadsheet`.
 pub fn or_json<T: ToSchema>(route: Route, about: &'static str) -> Route {
-    let mut route = route.param(Param::new("format", Kind::Choice(vec!["json", "csv"]), "By default json."));
+    let about_format = "By default json. spreadsheet is csv with a byte-order mark, which Excel needs for accents.";
+    let mut route = route.param(Param::new("format", Kind::Choice(vec!["json", "csv", "spreadsheet"]), about_format));
     let content = vec![("application/json", route.component::<T>()), ("text/csv", json!({"type": "string"}))];
     route.answers_raw(200, about, content)
 }
 
 pub fn is_wanted(request: &Request) -> bool {
-    request.text("format") == Some("csv")
+    matches!(request.text("format"), Some("csv" | "spreadsheet"))
 }
 
 impl<'a> Table<'a> {
@@ -54,8 +55,9 @@ impl<'a> Table<'a> {
         self.text += "\r\n";
     }
 
-    pub fn into_response(self) -> Response {
-        let mut response = respond::text("text/csv; charset=utf-8", self.text);
+    pub fn into_response(self, request: &Request) -> Response {
+        let mark = if request.text("format") == Some("spreadsheet") { "\u{feff}" } else { "" };
+        let mut response = respond::text("text/csv; charset=utf-8", format!("{mark}{}", self.text));
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
     }

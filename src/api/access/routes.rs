@@ -6,9 +6,12 @@
 mod admission;
 mod audit;
 mod balances;
+mod budgets;
 mod fields;
 mod invitations;
 mod payouts;
+mod removal;
+mod repairs;
 mod statements;
 mod tokens;
 mod trust;
@@ -32,8 +35,9 @@ const BODY_MAX: usize = 8 << 10;
 
 pub fn routes() -> Vec<Route> {
     let rights = [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes()];
-    let books = [balances::routes(), vec![statements::route(), unit::route()], payouts::routes()];
-    [rights.concat(), invitations::routes(), books.concat()].concat()
+    let balances = [balances::routes(), budgets::routes(), vec![statements::route(), unit::route()]];
+    let people = [invitations::routes(), vec![removal::route()]];
+    [rights.concat(), people.concat(), balances.concat(), payouts::routes(), repairs::routes()].concat()
 }
 
 fn settings() -> Vec<Route> {

@@ -149,5 +149,5 @@ function saveCsv(by, rows) {
     "price",
   ]);
   const text = csv([[by, ...fields], ...rows.map((row) => [row.name, ...fields.map((field) => row[field])])]);
-  save(URL.createObjectURL(new Blob([text], { type: "text/csv" })), `jobs-by-${by}.csv`);
+  save(URL.createObjectURL(new Blob(["\ufeff", text], { type: "text/csv" })), `jobs-by-${by}.csv`);
 }

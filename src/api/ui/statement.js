@@ -57,13 +57,14 @@ export function statementPage({ query }) {
   async function load() {
     const statement = await get("/balance/statement", { client: query.client, month: query.month });
     const { client, month, is_final } = statement;
-    const csv = urlOf("/balance/statement", { client, month, format: "csv" });
+    const csv = urlOf("/balance/statement", { client, month, format: "spreadsheet" });
     return () => [
       heading(["Statement for ", foreign(client)], download("Save as CSV", csv, `statement-${month}.csv`)),
       months(statement),
       card(
         null,
         entries(statement),
+        statement.warning && note(sentence(statement.warning)),
         note("Balances include reserved money. Months are in UTC.", !is_final && " This one is not over."),
       ),
     ];

@@ -3,6 +3,7 @@
 use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, ClientId};
 use ciro_domain::books::{BalanceChange, BooksCommand};
+use ciro_domain::feature_level::{PEOPLE, Rule};
 use ciro_domain::job::Source;
 use ciro_domain::ledger::Balance;
 use ciro_domain::vault::{OnChain, Vault};
@@ -56,7 +57,7 @@ pub fn routes() -> Vec<Route> {
 /// withdrawn.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Balance)]
-struct BalanceBody {
+pub(super) struct BalanceBody {
     client: String,
     available: String,
     /// For the bids of running jobs, for held results, and for their checks.
@@ -69,6 +70,12 @@ struct BalanceBody {
     withdrawn: String,
     /// Spent or reserved, although its deposit is gone.
     missing: String,
+    /// The part of `reserved` beyond the amount of the last `POST /balances/set`. It is taken back when jobs release it.
+    excess: String,
+    /// Whether the balance pays for the jobs of all the client's tokens.
+    bound: bool,
+    /// Set if the balance does not limit the client. Lists leave it null.
+    warning: Option<String>,
     /// Where to deposit. Null if the balance is only a budget.
     vault: Option<BalanceVault>,
 }
@@ -152,7 +159,7 @@ struct Credit {
 struct Correction {
     #[schema(min_length = 1, max_length = 64)]
     client: String,
-    /// The new sum of `available` and `reserved`. If more than this is reserved, nothing is available afterwards.
+    /// The new sum of `available` and `reserved`. What is reserved beyond it is taken back when jobs release it.
     #[schema(pattern = "^[0-9]{1,38}$")]
     amount: String,
     /// For the statement and the audit.
@@ -166,9 +173,35 @@ impl BalanceBody {
             state.balance(ClientId::of(client));
         let [available, reserved, spent, credited, withdrawing, withdrawn, missing] =
             [available, reserved, spent, credited, withdrawing, withdrawn, missing].map(|it| it.to_string());
-        let (client, vault) = (client.to_owned(), BalanceVault::of(state.vault(), ClientId::of(client)));
-        Self { client, available, reserved, spent, credited, withdrawing, withdrawn, missing, vault }
+        let id = ClientId::of(client);
+        Self {
+            client: client.to_owned(),
+            available,
+            reserved,
+            spent,
+            credited,
+            withdrawing,
+            withdrawn,
+            missing,
+            excess: state.excess(id).to_string(),
+            bound: state.binding(id).is_some(),
+            warning: None,
+            vault: BalanceVault::of(state.vault(), id),
+        }
     }
+}
+
+/// The text fits into a header.
+pub(super) fn warning_of_tokens(state: &State, client: &str) -> Option<String> {
+    let is_plain = client.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
+    let name = if is_plain { client } else { "CLIENT" };
+    let level = if state.level() < PEOPLE { ", which needs feature level 7" } else { "" };
+    state.can_ignore_balance(client).then(|| {
+        format!(
+            "the client has a token or an invitation whose jobs its balance does not limit, and for which owners earn \
+             nothing. To change that, an administrator runs `balance bind {name} --max-price AMOUNT`{level}"
+        )
+    })
 }
 
 fn may_see(request: &Request, client: &str) -> bool {
@@ -191,8 +224,9 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     answer(&api, visible_client(&api, &request)?)
 }
 
-fn answer(api: &Api, client: &str) -> Result<Response, Problem> {
-    respond::json(&api.client().read(|state| BalanceBody::of(state, client)))
+pub(super) fn answer(api: &Api, client: &str) -> Result<Response, Problem> {
+    let view = api.client().view();
+    respond::json(&BalanceBody { warning: warning_of_tokens(&view, client), ..BalanceBody::of(&view, client) })
 }
 
 async fn list(api: Api, request: Request) -> Result<Response, Problem> {
@@ -220,7 +254,19 @@ async fn set(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Correction = decode::json(&request.body)?;
     let amount = ciro_submission::price("amount", &wish.amount)?;
     write(&api, BooksCommand::Set(change(&request, &wish.client, amount, wish.note)?)).await?;
-    answer(&api, &wish.client)
+    let warning = api.client().read(|state| warning_of_excess(state, ClientId::of(&wish.client), amount));
+    Ok(respond::with_warning(answer(&api, &wish.client)?, warning))
+}
+
+fn warning_of_excess(state: &State, client: ClientId, amount: Price) -> Option<String> {
+    let kept = state.balance(client).reserved.minus(amount);
+    (kept.0 > 0 && !state.follows(Rule::SetTakesBack)).then(|| {
+        format!(
+            "running jobs have reserved {} more than that, and below feature level 7 the client keeps what they release. \
+             Set the balance again when they have ended, with another key",
+            state.amount_in_words(kept)
+        )
+    })
 }
 
 fn change(request: &Request, client: &str, amount: Price, text: Option<String>) -> Result<BalanceChange, Problem> {

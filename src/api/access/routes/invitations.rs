@@ -14,6 +14,7 @@ use warp::http::StatusCode;
 use warp::reply::Response;
 
 use super::BODY_MAX;
+use super::budgets::{self, Budget};
 use super::fields::{DAY_SECS, name, within};
 use crate::access::{Need, count_wrong_secret, transport};
 use crate::decode::{self, Int};
@@ -38,15 +39,6 @@ pub fn routes() -> Vec<Route> {
             .answers::<Created>(201, "The invitation, which is not shown again")
             .write()
             .problems(&[Code::AccessListFull]),
-        Route::delete(
-            Need::AlwaysAdmin,
-            "/invitations/{name}",
-            "Take back all that a person's invitations gave",
-            revoke,
-        )
-        .answers_raw(204, "The secrets and tokens are revoked, and the workers are dismissed", vec![])
-        .write()
-        .problems(&[Code::UnknownInvitation]),
         Route::post(Need::Open, "/access/login", "Exchange the client's secret of an invitation for a token", login)
             .takes::<LoginRequest>(true, BODY_MAX)
             .answers::<LoggedIn>(200, "The token")
@@ -79,6 +71,15 @@ struct InvitationRequest {
     /// The time for using it, in seconds; by default a week.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 2_592_000)]
     ttl_secs: Option<Int>,
+    /// The person's balance pays for the jobs of all tokens of that client. Needs feature level 7.
+    #[serde(default)]
+    prepaid: bool,
+    /// With `prepaid`: the first credit, in the smallest unit. A client that has had any gets none.
+    #[schema(pattern = "^[1-9][0-9]{0,37}$")]
+    credit: Option<String>,
+    /// With `prepaid`: for jobs that name none. Required unless the client or the cluster has one.
+    #[schema(pattern = "^[0-9]{1,38}$")]
+    max_price: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -101,6 +102,8 @@ struct Created {
     multiaddrs: Vec<String>,
     /// Whether the cluster takes only admitted workers, and only calls with a token.
     closed: bool,
+    /// Whether this request has given the first credit.
+    credited: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -173,6 +176,7 @@ fn body(ticket: &Ticket, now: Timestamp) -> TicketBody {
 async fn create(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: InvitationRequest = decode::json(&request.body)?;
     let name = name("name", &wish.name)?;
+    let budget = budget(&api, &wish).await?;
     let ttl_ms = wish.ttl_secs.map_or(Ok(TTL_SECS), |ttl| within("ttl_secs", ttl, 1, TTL_MAX_SECS))? * 1_000;
     let worker = (wish.only != Some(Role::Client)).then(|| WorkerInvitation(rand::random()));
     let client = (wish.only != Some(Role::Worker)).then(|| ClientSecret(rand::random()));
@@ -180,14 +184,27 @@ async fn create(api: Api, request: Request) -> Result<Response, Problem> {
     let tickets = worker.map(|it| (it.id(), grant)).into_iter().chain(client.map(|it| (it.id(), Grant::Token)));
     let invitation = Invitation { worker, client, nodes: nodes(&api).await };
     write(&api, TicketCommand::Issue { name, ttl_ms, tickets: tickets.collect() }).await?;
+    let credited = match budget {
+        Some(budget) => budget.give(&api).await?,
+        None => false,
+    };
     let created = Created {
+        credited,
         invitation: invitation.to_string(),
         expires_at: json_format::time(api.client().log_now().after_ms(ttl_ms)),
         urls: invitation.nodes.iter().flat_map(NodeAddresses::urls).collect(),
         multiaddrs: invitation.nodes.iter().flat_map(NodeAddresses::multiaddrs).collect(),
         closed: api.client().read(|state| state.access().is_closed() && state.requires_tokens()),
     };
-    respond::with_status(StatusCode::CREATED, &created)
+    Ok(budgets::with_warning(&api, &wish.name, respond::with_status(StatusCode::CREATED, &created)?))
+}
+
+async fn budget(api: &Api, wish: &InvitationRequest) -> Result<Option<Budget>, Problem> {
+    match wish.prepaid {
+        true => Budget::new(api, &wish.name, wish.max_price.as_deref(), wish.credit.as_deref()).await.map(Some),
+        false if wish.credit.is_none() && wish.max_price.is_none() => Ok(None),
+        false => Err(Problem::new(Code::InvalidField, "credit and max_price need prepaid").field("prepaid")),
+    }
 }
 
 /// This node, and the others that answer. A client checks either the peer ids of all its nodes, or their certificates.
@@ -198,17 +215,6 @@ async fn nodes(api: &Api) -> Vec<NodeAddresses> {
     let others = member_views::addresses_of_others(&api.context);
     let alike: Vec<_> = others.into_iter().filter(|other| proves_id(other) == proves_id(&own)).collect();
     std::iter::once(own).chain(alike).take(NODES_MAX).collect()
-}
-
-async fn revoke(api: Api, request: Request) -> Result<Response, Problem> {
-    write(&api, TicketCommand::Revoke { name: name("name", request.path("name"))? }).await.map_err(|problem| {
-        match problem.code {
-            Code::UnknownInvitation => Problem::new(problem.code, "no invitation has this name")
-                .hint("`ciro-coordinator invite --list` and GET /invitations list them."),
-            _ => problem,
-        }
-    })?;
-    Ok(respond::empty())
 }
 
 async fn login(api: Api, request: Request) -> Result<Response, Problem> {

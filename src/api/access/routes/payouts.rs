@@ -2,7 +2,7 @@
 
 use ciro_base::clock;
 use ciro_domain::access::Right;
-use ciro_domain::books::payouts::{Earned, NewPayment, Payee, Payment, PaymentId};
+use ciro_domain::books::payouts::{Earned, NO_WORKER, NewPayment, Payee, Payment, PaymentId};
 use ciro_domain::books::{BooksCommand, Month};
 use ciro_domain::{Price, State};
 use ciro_submission::invalid;
@@ -13,6 +13,7 @@ use warp::reply::Response;
 use super::BODY_MAX;
 use super::balances::{IDEMPOTENCY_KEY, write};
 use super::fields::{books_since, month, note, positive_amount};
+use super::repairs::warning_of_payouts;
 use crate::access::Need;
 use crate::csv::{self, Cell, Table};
 use crate::currency_body::CurrencyBody;
@@ -27,7 +28,7 @@ pub fn routes() -> Vec<Route> {
     let payees = Route::get(Right::Read, "/payouts", "List what jobs paid from credit owe to each payee", list_payees);
     let payments = Route::get(Right::Read, "/payouts/payments", "List the payments that were noted", list_payments)
         .param(Param::new("payee", Kind::Text(66), "Only those to this payout address or worker."))
-        .param(Param::new("month", Kind::Month, "Only those that were noted in this month, in UTC."))
+        .param(Param::new("month", Kind::Month, "Only those that were noted or reversed in this month, in UTC."))
         .fresh()
         .problems(&[Code::NoStatement, Code::InvalidField]);
     vec![
@@ -60,7 +61,7 @@ struct Payouts {
     /// Earned by payees beyond the limit of the list.
     unassigned: String,
     currency: Option<CurrencyBody>,
-    /// Set after a restore.
+    /// Set after a restore, until `POST /payouts/end-warning`.
     warning: Option<String>,
 }
 
@@ -72,7 +73,8 @@ struct PayeeBody {
     earned: String,
     paid: String,
     owed: String,
-    /// The last worker that has earned something for the payee. Its owner chooses the name, which proves nothing.
+    /// The last worker that has earned something for the payee, or empty if there is only a correction. Its owner chooses
+    /// the name, which proves nothing.
     worker_id: String,
     worker_name: Option<String>,
 }
@@ -82,7 +84,7 @@ struct PayeeBody {
 struct Payments {
     payments: Vec<PaymentBody>,
     currency: Option<CurrencyBody>,
-    /// Set after a restore.
+    /// Set after a restore, until `POST /payouts/end-warning`.
     warning: Option<String>,
 }
 
@@ -130,7 +132,7 @@ impl PayeeBody {
             earned: earned.earned.to_string(),
             paid: earned.paid.to_string(),
             owed: earned.owed().to_string(),
-            worker_id: earned.worker.to_string(),
+            worker_id: if earned.worker == NO_WORKER { String::new() } else { earned.worker.to_string() },
             worker_name: earned.worker_name.as_deref().map(str::to_owned),
         }
     }
@@ -150,21 +152,13 @@ impl PaymentBody {
     }
 }
 
-fn restore_warning(state: &State) -> Option<String> {
-    let at = time(state.books().restored_from()?);
-    Some(format!(
-        "the cluster was restored to its state of {at}. Payments and earnings between then and the restore are \
-         missing: compare with your own records before you pay"
-    ))
-}
-
 fn amount(price: Price) -> Cell<'static> {
     Cell::Amount(price.0.try_into().unwrap_or(i128::MAX))
 }
 
 /// CSV has no place for the warning, so a header has it.
-fn csv_response(table: Table<'_>, state: &State) -> Response {
-    respond::with_warning(table.into_response(), restore_warning(state))
+fn csv_response(table: Table<'_>, state: &State, request: &Request) -> Response {
+    respond::with_warning(table.into_response(request), warning_of_payouts(state))
 }
 
 fn payees(state: &State, request: &Request) -> Result<Response, Problem> {
@@ -179,7 +173,7 @@ fn payees(state: &State, request: &Request) -> Result<Response, Problem> {
             since,
             unassigned,
             currency,
-            warning: restore_warning(state),
+            warning: warning_of_payouts(state),
         });
     }
     let mut table = Table::new("payee,worker_id,worker_name,earned,paid,owed", currency);
@@ -188,20 +182,20 @@ fn payees(state: &State, request: &Request) -> Result<Response, Problem> {
         let [earned, paid, owed] = [it.earned, it.paid, it.owed()].map(amount);
         table.add(&[Cell::Text(&body.payee), Cell::Text(&body.worker_id), name, earned, paid, owed]);
     }
-    Ok(csv_response(table, state))
+    Ok(csv_response(table, state, request))
 }
 
 fn payments(state: &State, request: &Request) -> Result<Response, Problem> {
     books_since(state)?;
     let (to, month) = (request.text("payee").map(payee).transpose()?, month(request));
     let is_wanted =
-        |it: &&Payment| to.is_none_or(|to| to == it.noted.payee) && month.is_none_or(|of| of == Month::of(it.at));
+        |it: &&Payment| to.is_none_or(|to| to == it.noted.payee) && month.is_none_or(|month| is_of_month(it, month));
     let mut payments: Vec<_> = state.books().payments().filter(is_wanted).collect();
     payments.sort_by_key(|payment| payment.at);
     let bodies: Vec<_> = payments.iter().copied().map(PaymentBody::of).collect();
     if !csv::is_wanted(request) {
         let currency = state.currency_of_books().map(CurrencyBody::of);
-        return respond::json(&Payments { payments: bodies, currency, warning: restore_warning(state) });
+        return respond::json(&Payments { payments: bodies, currency, warning: warning_of_payouts(state) });
     }
     let mut table = Table::new("id,at,payee,note,reversed_at,reversal_note,amount", state.currency_of_books());
     for (body, payment) in bodies.iter().zip(payments) {
@@ -209,7 +203,11 @@ fn payments(state: &State, request: &Request) -> Result<Response, Problem> {
         let [reversed_at, why] = [&body.reversed_at, &body.reversal_note].map(|it| it.as_deref().unwrap_or_default());
         table.add(&[id, at, payee, note, Cell::Text(reversed_at), Cell::Text(why), amount(payment.noted.amount)]);
     }
-    Ok(csv_response(table, state))
+    Ok(csv_response(table, state, request))
+}
+
+fn is_of_month(payment: &Payment, month: Month) -> bool {
+    Month::of(payment.at) == month || payment.reversal.as_ref().is_some_and(|(at, _)| Month::of(*at) == month)
 }
 
 async fn list_payees(api: Api, request: Request) -> Result<Response, Problem> {
@@ -222,7 +220,7 @@ async fn list_payments(api: Api, request: Request) -> Result<Response, Problem> 
     api.run_blocking(move || payments(&view, &request)).await?
 }
 
-fn payee(text: &str) -> Result<Payee, Problem> {
+pub(super) fn payee(text: &str) -> Result<Payee, Problem> {
     text.parse().map_err(|wrong: &str| invalid("payee", wrong.to_owned()).into())
 }
 

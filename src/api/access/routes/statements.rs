@@ -2,7 +2,7 @@
 
 use ciro_domain::access::ClientId;
 use ciro_domain::books::Month;
-use ciro_domain::books::statements::{Entry, Kind as EntryKind};
+use ciro_domain::books::statements::{Cause, Entry, Kind as EntryKind};
 use ciro_domain::currency::Currency;
 use ciro_domain::{State, Timestamp};
 use ciro_submission::invalid;
@@ -60,6 +60,8 @@ struct Statement {
     #[schema(value_type = String)]
     closing: i128,
     entries: Vec<StatementEntry>,
+    /// Set if a restore may have lost entries or spending of this month.
+    warning: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -82,6 +84,7 @@ fn as_text<S: serde::Serializer>(amount: &i128, serializer: S) -> Result<S::Ok, 
 impl StatementEntry {
     fn of(entry: &Entry) -> Self {
         let note = match entry.count {
+            _ if entry.cause == Cause::TakenBack => entry.note().to_owned(),
             1 => entry.note().to_owned(),
             count => format!("the sum of {count} entries from this time on"),
         };
@@ -110,11 +113,12 @@ impl Statement {
             spent: sheet.spent,
             closing: sheet.closing(),
             entries: sheet.entries.iter().map(StatementEntry::of).collect(),
+            warning: super::repairs::warning_of_month(state, month),
         })
     }
 
     /// The amount of the last row is the sum of the others.
-    fn to_csv(&self, currency: Option<&Currency>) -> Response {
+    fn to_csv(&self, currency: Option<&Currency>, request: &Request) -> Response {
         let mut table = Table::new("client,month,at,kind,note,amount", currency);
         let mut add = |at: &str, kind: &str, note: &str, amount| {
             let texts = [self.client.as_str(), self.month.as_str(), at, kind, note].map(Cell::Text);
@@ -124,7 +128,7 @@ impl Statement {
         self.entries.iter().for_each(|entry| add(&entry.at, entry.kind, &entry.note, entry.amount));
         add("", "spending", "", self.spent.wrapping_neg());
         add("", "closing", if self.is_final { "" } else { "the month is not over" }, self.closing);
-        table.into_response()
+        respond::with_warning(table.into_response(request), self.warning.clone())
     }
 }
 
@@ -139,5 +143,9 @@ fn wanted_month(request: &Request, now: Timestamp) -> Result<Month, Problem> {
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let (client, view) = (visible_client(&api, &request)?, api.client().view());
     let statement = Statement::of(&view, client, wanted_month(&request, api.client().log_now())?)?;
-    if csv::is_wanted(&request) { Ok(statement.to_csv(view.currency_of_books())) } else { respond::json(&statement) }
+    if csv::is_wanted(&request) {
+        Ok(statement.to_csv(view.currency_of_books(), &request))
+    } else {
+        respond::json(&statement)
+    }
 }

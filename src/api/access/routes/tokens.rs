@@ -10,10 +10,10 @@ use utoipa::ToSchema;
 use warp::http::StatusCode;
 use warp::reply::Response;
 
-use super::BODY_MAX;
 use super::fields::{
     DAY_SECS, account_names, accounts, accounts_schema, name, right_names, rights, rights_schema, within,
 };
+use super::{BODY_MAX, budgets};
 use crate::access::Need;
 use crate::access::need::decide;
 use crate::decode::{self, Int};
@@ -189,7 +189,8 @@ async fn create(api: Api, request: Request) -> Result<Response, Problem> {
     let secret = TokenSecret { id: TokenId(rand::random()), secret: rand::random() };
     let wanted: TokenRequest = decode::json(&request.body)?;
     api.write(Command::Access(wanted.command(&secret)?)).await?;
-    respond::with_status(StatusCode::CREATED, &created(&api, &secret)?)
+    let created = created(&api, &secret)?;
+    Ok(budgets::with_warning(&api, &created.token.client, respond::with_status(StatusCode::CREATED, &created)?))
 }
 
 impl TokenRequest {
@@ -246,7 +247,8 @@ async fn renew(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Renewal = if request.body.is_empty() { Renewal::default() } else { decode::json(&request.body)? };
     let token = token_id(&request)?;
     change(&api, &request, AccessCommand::Renew { token, ttl_ms: ttl_ms(wish.ttl_secs)? }).await?;
-    respond::json(&current(&api, token)?)
+    let renewed = current(&api, token)?;
+    Ok(budgets::with_warning(&api, &renewed.client, respond::json(&renewed)?))
 }
 
 async fn rotate(api: Api, request: Request) -> Result<Response, Problem> {
