@@ -8,7 +8,7 @@ use ciro_domain::currency::{self, Currency};
 use serde_json::Value;
 
 /// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
-const FIELDS: [&str; 22] = [
+const FIELDS: [&str; 23] = [
     "price",
     "hourly_part",
     "input_price",
@@ -31,6 +31,7 @@ const FIELDS: [&str; 22] = [
     "due",
     "unassigned",
     "missing",
+    "excess",
 ];
 
 /// Set by the commands that show amounts, if they have a terminal.

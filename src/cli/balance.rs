@@ -1,12 +1,12 @@
 //! `balance …`: what clients have for their prepaid jobs.
 
 use ciro_base::clock;
-use ciro_domain::currency::Amount;
 use serde_json::{Value, json};
 
+use super::booked_amount::BookedAmount;
 use super::chain::args::{Deposit, Withdraw};
 use super::client::{Call, Client, fresh};
-use super::error::Failure;
+use super::error::{Failure, printable};
 use super::members::rows;
 use super::{Remote, books, chain, currency, output};
 
@@ -27,8 +27,22 @@ pub enum Command {
     Statement(books::StatementArgs),
     /// Add to a client's balance, as a budget. No money is moved
     Credit(Change),
-    /// Set a client's unspent credit, which is what is available plus what is reserved. It never falls below the latter
+    /// Set a client's unspent credit, which is what is available plus what is reserved. What running jobs have reserved
+    /// beyond it is taken back when they release it
     Set(Change),
+    /// Let a client's balance pay for the jobs of all its tokens, also of later ones
+    Bind {
+        /// The client of a token, or an invited person
+        client: String,
+        /// The highest price of jobs that name none, such as 0.25EUR. Required unless there is a default
+        #[arg(long, value_name = "AMOUNT")]
+        max_price: Option<BookedAmount>,
+    },
+    /// Undo `bind`: the balance pays only for tokens that were created with --prepaid
+    Unbind {
+        /// The client
+        client: String,
+    },
     /// Name the currency of a cluster without a chain, so that amounts such as 2.50EUR work everywhere
     Unit {
         /// Such as EUR; none removes the unit
@@ -51,7 +65,7 @@ pub struct Change {
     /// The client of a token, as shown by `token list`
     client: String,
     /// Such as 2.50EUR or 10STRK, or a whole number in the smallest unit
-    amount: Amount,
+    amount: BookedAmount,
     /// For the statement and the audit, such as the number of an invoice
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
@@ -83,6 +97,10 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Statement(args) => books::statement(&args, &nodes, remote).await,
         Command::Credit(args) => change("/balances/credit", args, &nodes, remote).await,
         Command::Set(args) => change("/balances/set", args, &nodes, remote).await,
+        Command::Bind { client, max_price } => bind(&client, max_price, &nodes, remote).await,
+        Command::Unbind { client } => {
+            show(&nodes, &Call::post("/balances/unbind").body(json!({ "client": client })).idempotent(), remote).await
+        }
         Command::Unit { symbol, decimals, relabel } => {
             let body =
                 json!({"symbol": (symbol != "none").then_some(symbol), "decimals": decimals, "relabel": relabel});
@@ -92,13 +110,28 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 }
 
 async fn change(path: &str, args: Change, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
-    let mut body = json!({"client": args.client, "amount": currency::units("amount", &args.amount, nodes).await?});
+    let amount = args.amount.resolve("amount", currency::fetch(nodes).await?.as_ref())?;
+    let mut body = json!({"client": args.client, "amount": amount.to_string()});
     // Nodes of earlier versions refuse this field.
     if let Some(note) = args.note {
         body["note"] = note.into();
     }
     let key = args.idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
     show(nodes, &Call::post(path).body(body).key(key), remote).await
+}
+
+async fn bind(client: &str, max_price: Option<BookedAmount>, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
+    let currency = currency::fetch(nodes).await?;
+    let max_price = max_price.map(|amount| amount.resolve("--max-price", currency.as_ref())).transpose()?;
+    let body = json!({"client": client, "max_price": max_price.map(|price| price.to_string())});
+    show(nodes, &Call::post("/balances/bind").body(body).idempotent(), remote).await?;
+    output::say("The balance pays for the jobs that this client submits from now on. Earlier ones stay as they are.");
+    if nodes.call(&Call::get("/access/me")).await?.body["required"] == false {
+        output::say(
+            "warning: the cluster also takes jobs without a token, which no balance limits: run `access require`",
+        );
+    }
+    Ok(())
 }
 
 async fn name_unit(body: Value, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
@@ -112,11 +145,16 @@ async fn name_unit(body: Value, nodes: &Client, remote: &Remote) -> Result<(), F
 
 async fn show(nodes: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {
     let balance = nodes.call(call).await?.body;
+    if let Some(warning) = balance["warning"].as_str() {
+        output::say(&format!("warning: {}", printable(warning)));
+    }
     if remote.json {
         return output::json(&balance);
     }
     let is_shown = |(_, field): &(&str, &str)| balance[field].as_str().is_some_and(|amount| amount != "0");
-    let rare = [("withdrawing", "withdrawing"), ("missing", "missing")].into_iter().filter(is_shown);
+    let rare = [("withdrawing", "withdrawing"), ("missing", "missing"), ("to take back", "excess")]
+        .into_iter()
+        .filter(is_shown);
     output::list(std::slice::from_ref(&balance), &COLUMNS.iter().copied().chain(rare).collect::<Vec<_>>())?;
     if let Some(vault) = balance["vault"]["address"].as_str() {
         output::say(&format!("vault {vault}: keep this address to withdraw without the cluster"));

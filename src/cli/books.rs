@@ -5,9 +5,10 @@ use std::io::IsTerminal;
 use ciro_base::clock;
 use ciro_domain::books::Month;
 use ciro_domain::books::payouts::Payee;
-use ciro_domain::currency::{Amount, Currency};
+use ciro_domain::currency::Currency;
 use serde_json::{Value, json};
 
+use super::booked_amount::BookedAmount;
 use super::client::{Call, Client, fresh};
 use super::error::Failure;
 use super::output::{self, cell, say};
@@ -25,16 +26,21 @@ const PAYMENTS: &[(&str, &str)] = &[
     ("note", "note"),
 ];
 
+const CORRECTIONS: &[(&str, &str)] = &[("at", "at"), ("payee", "payee"), ("amount", "amount"), ("note", "note")];
+
 const ENTRIES: &[(&str, &str)] = &[("at", "at"), ("kind", "kind"), ("amount", "amount"), ("note", "note")];
 
 /// The columns above that have amounts.
 const AMOUNTS: [&str; 4] = ["earned", "paid", "owed", "amount"];
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct Format {
-    /// Print CSV for a spreadsheet, with amounts in the cluster's currency
+    /// Print CSV, with amounts in the cluster's currency
     #[arg(long)]
     csv: bool,
+    /// Print that CSV with a byte-order mark, which Excel needs for accents
+    #[arg(long)]
+    spreadsheet: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -57,7 +63,7 @@ pub enum PayoutCommand {
         /// As shown by `payout list`
         payee: Payee,
         /// Such as 2.50EUR, or a whole number in the smallest unit. At most what is owed
-        amount: Amount,
+        amount: BookedAmount,
         /// Such as the number of an invoice
         #[arg(long, value_name = "TEXT")]
         note: Option<String>,
@@ -77,12 +83,36 @@ pub enum PayoutCommand {
     Payments {
         /// Only those to this payee
         payee: Option<Payee>,
-        /// Only those that were noted in this month in UTC, such as 2027-01
+        /// Only those that were noted or reversed in this month in UTC, such as 2027-01
         #[arg(long)]
         month: Option<Month>,
         #[command(flatten)]
         format: Format,
     },
+    /// Correct what a payee has earned, such as after a restore
+    Correct(Correction),
+    /// List the corrections of earnings
+    Corrections,
+    /// End the warning of a restore, when the earnings and payments agree with your own records
+    EndWarning,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct Correction {
+    /// As shown by `payout list`, or a payout address or a worker's id that the list has lost
+    payee: Payee,
+    /// Add this to its earnings, such as 2.50EUR
+    #[arg(long, value_name = "AMOUNT", required_unless_present = "subtract", conflicts_with = "subtract")]
+    add: Option<BookedAmount>,
+    /// Subtract this from its earnings. At most what is owed
+    #[arg(long, value_name = "AMOUNT")]
+    subtract: Option<BookedAmount>,
+    /// The reason
+    #[arg(long, value_name = "TEXT")]
+    note: String,
+    /// A repeated command with the same payee and key changes nothing
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
 }
 
 pub async fn statement(args: &StatementArgs, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
@@ -112,7 +142,7 @@ pub async fn payout(command: PayoutCommand, remote: &Remote) -> Result<(), Failu
             list(&nodes, call, ("payments", PAYMENTS), &format, remote).await
         }
         PayoutCommand::Record { payee, amount, note, idempotency_key } => {
-            let amount = amount.resolve(currency::of_books(&nodes).await?.as_ref()).map_err(Failure::usage)?;
+            let amount = amount.resolve("amount", currency::of_books(&nodes).await?.as_ref())?;
             let body = json!({"payee": payee.to_string(), "amount": amount.to_string(), "note": note});
             let key = idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
             change_payment(&nodes, &Call::post("/payouts/payments").body(body).key(key), remote).await
@@ -121,7 +151,23 @@ pub async fn payout(command: PayoutCommand, remote: &Remote) -> Result<(), Failu
             let call = Call::post("/payouts/reverse").body(json!({"id": id, "note": note})).idempotent();
             change_payment(&nodes, &call, remote).await
         }
+        PayoutCommand::Correct(correction) => correct(correction, &nodes, remote).await,
+        PayoutCommand::Corrections => {
+            list(&nodes, fresh("/payouts/corrections"), ("corrections", CORRECTIONS), &Format::default(), remote).await
+        }
+        PayoutCommand::EndWarning => nodes.call(&Call::post("/payouts/end-warning").idempotent()).await.map(drop),
     }
+}
+
+async fn correct(args: Correction, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
+    let currency = currency::of_books(nodes).await?;
+    let sign = if args.subtract.is_some() { "-" } else { "" };
+    let amount = args.add.or(args.subtract).map(|amount| amount.resolve("amount", currency.as_ref())).transpose()?;
+    let amount = format!("{sign}{}", amount.unwrap_or_default());
+    let body = json!({"payee": args.payee.to_string(), "amount": amount, "note": args.note});
+    let key = args.idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
+    let correction = nodes.call(&Call::post("/payouts/corrections").body(body).key(key)).await?.body;
+    if remote.json { output::json(&correction) } else { table(vec![correction], CORRECTIONS, currency) }
 }
 
 async fn change_payment(nodes: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {
@@ -147,14 +193,16 @@ async fn list(
 
 /// Prints CSV or JSON if that is wanted. Otherwise it returns the answer, for a table.
 async fn read(nodes: &Client, call: Call, format: &Format, remote: &Remote) -> Result<Option<Value>, Failure> {
-    if format.csv && remote.json {
+    let is_csv = format.csv || format.spreadsheet;
+    if is_csv && remote.json {
         return Err(Failure::usage("--csv and --json exclude each other"));
     }
-    let answer = nodes.call(&call.query_if("format", format.csv.then_some("csv"))).await?.body;
+    let answer = nodes.call(&call.query_if("format", is_csv.then_some("csv"))).await?.body;
     if let Some(warning) = answer["warning"].as_str() {
         say(&format!("warning: {warning}"));
     }
     match answer.as_str() {
+        Some(csv) if format.spreadsheet => output::bytes(format!("\u{feff}{csv}").as_bytes())?,
         Some(csv) => output::bytes(csv.as_bytes())?,
         None if remote.json => output::json(&answer)?,
         None => return Ok(Some(answer)),

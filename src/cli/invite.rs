@@ -1,4 +1,4 @@
-//! `invite` and `uninvite`: one line for each person, and how the other commands read that line.
+//! `invite`: one line for each person, and how the other commands read that line.
 
 use std::path::Path;
 
@@ -6,12 +6,13 @@ use ciro_base::operator_files;
 use ciro_domain::access::Invitation;
 use serde_json::{Value, json};
 
-use super::client::{Call, fresh, segment};
+use super::booked_amount::BookedAmount;
+use super::client::{Call, Client, fresh};
 use super::credential::tidy;
-use super::error::Failure;
+use super::error::{Failure, Kind};
 use super::members::{rows, seconds};
 use super::output::{self, say};
-use super::{Remote, node_url};
+use super::{Remote, currency, node_url};
 
 /// Number of bytes that are read of an invitation's file.
 const FILE_MAX: u64 = 16 << 10;
@@ -20,6 +21,7 @@ const COLUMNS: &[(&str, &str)] =
     &[("name", "name"), ("for", "role"), ("state", "state"), ("used by", "used_by"), ("expires", "expires_at")];
 
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("budget").multiple(true))]
 pub struct Args {
     /// The person, and the client of that person's jobs. Repeat the command for each further machine
     #[arg(required_unless_present = "list")]
@@ -33,6 +35,15 @@ pub struct Args {
     /// The worker also becomes trusted
     #[arg(long, conflicts_with = "client_only")]
     trusted: bool,
+    /// The person's balance pays for the jobs of all tokens of that name, as after `balance bind`
+    #[arg(long, conflicts_with = "worker_only", group = "budget")]
+    prepaid: bool,
+    /// As --prepaid, with a first credit such as 10EUR. A name that has had credit gets none
+    #[arg(long, value_name = "AMOUNT", conflicts_with = "worker_only", group = "budget")]
+    credit: Option<BookedAmount>,
+    /// With --prepaid or --credit: the highest price of jobs that name none. Required unless there is a default
+    #[arg(long, value_name = "AMOUNT", requires = "budget")]
+    max_price: Option<BookedAmount>,
     /// How long the line can be used: a number and s, m, h or d
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = seconds)]
     expires: u64,
@@ -47,9 +58,21 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
         return rows(&client, &fresh("/invitations"), "invitations", COLUMNS, remote).await;
     };
     let only = args.worker_only.then_some("worker").or(args.client_only.then_some("client"));
-    let body = json!({ "name": name, "only": only, "trusted": args.trusted, "ttl_secs": args.expires });
+    let mut body = json!({ "name": name, "only": only, "trusted": args.trusted, "ttl_secs": args.expires });
+    add_budget(args, &mut body, &client).await?;
+    let has_had_jobs = !args.worker_only && has_had_jobs(name, &client).await?;
     // Nobody has the secrets of an invitation whose answer was lost, so making another one is safe.
     let answer = client.call(&Call::post("/invitations").body(body).idempotent()).await?.body;
+    if has_had_jobs {
+        say(&format!(
+            "warning: {name} has had jobs. Whoever uses this line can read them, and their results and files"
+        ));
+    }
+    if args.credit.is_some() && answer["credited"] == false {
+        say(&format!(
+            "warning: {name} has had credit before, so none was added. See `balance show`, and use `balance credit`"
+        ));
+    }
     if remote.json {
         return output::json(&answer);
     }
@@ -66,6 +89,31 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
     }
     warn_of_limits(args, &answer);
     Ok(())
+}
+
+/// Nodes of earlier versions refuse these fields.
+async fn add_budget(args: &Args, body: &mut Value, client: &Client) -> Result<(), Failure> {
+    if !args.prepaid && args.credit.is_none() {
+        return Ok(());
+    }
+    let currency = currency::fetch(client).await?;
+    body["prepaid"] = true.into();
+    for (field, flag, amount) in [("credit", "--credit", &args.credit), ("max_price", "--max-price", &args.max_price)] {
+        if let Some(amount) = amount {
+            body[field] = amount.resolve(flag, currency.as_ref())?.to_string().into();
+        }
+    }
+    Ok(())
+}
+
+async fn has_had_jobs(name: &str, client: &Client) -> Result<bool, Failure> {
+    let call = fresh("/jobs").query("client", name).query("state", "all").query("limit", 1);
+    match client.call(&call).await {
+        Ok(answer) => Ok(answer.body["jobs"].as_array().is_some_and(|jobs| !jobs.is_empty())),
+        // The invitation itself gets the better answer to a wrong name or token.
+        Err(failure) if failure.kind == Kind::Refused => Ok(false),
+        Err(failure) => Err(failure),
+    }
 }
 
 fn warn_of_limits(args: &Args, answer: &Value) {
@@ -92,19 +140,6 @@ pub fn warn_of_loopback(urls: &Value) {
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
-}
-
-pub async fn uninvite(name: &str, remote: &Remote) -> Result<(), Failure> {
-    let client = remote.client()?;
-    client.call(&Call::delete(format!("/invitations/{}", segment(name)))).await?;
-    say(&format!(
-        "The lines and tokens of {name} are revoked, and the workers are dismissed. Jobs that {name} has submitted \
-         continue: `job cancel --client` ends them."
-    ));
-    if client.call(&Call::get("/admission")).await?.body["closed"] == false {
-        say("warning: the cluster is open, so the workers can still take part: run `worker admission closed`");
-    }
-    Ok(())
 }
 
 /// The invitation that was typed, or the one in a file. `-` is standard input in both places.

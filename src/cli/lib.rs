@@ -15,6 +15,7 @@ mod backup_file;
 mod balance;
 mod bill;
 mod bill_by_worker;
+mod booked_amount;
 mod books;
 mod call;
 mod chain;
@@ -88,6 +89,7 @@ mod tree;
 mod trust;
 mod typed;
 mod unfinished;
+mod uninvite;
 mod upload;
 mod verify;
 mod wait;
@@ -248,11 +250,8 @@ enum Command {
     Setup(server_setup::Args),
     /// Print one line with which a person adds a worker and gets a token. It works once for each
     Invite(invite::Args),
-    /// Take back all that a person's invitations gave: unused lines, tokens, and the admission and trust of workers
-    Uninvite {
-        /// The name that was invited
-        name: String,
-    },
+    /// Remove a person: revoke unused lines and all tokens of that client, and dismiss the workers that the lines admitted
+    Uninvite(uninvite::Args),
     /// Run a node until SIGTERM or SIGINT
     #[command(args(idle(&["node", "patience", "json"])))]
     Start(start::Args),
@@ -385,7 +384,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
     match cli.command {
         Command::Setup(args) => block_on(server_setup::run(&args, &remote)),
         Command::Invite(args) => block_on(invite::invite(&args, &remote)),
-        Command::Uninvite { name } => block_on(invite::uninvite(&name, &remote)),
+        Command::Uninvite(args) => block_on(uninvite::run(&args, &remote)),
         Command::Start(args) => start::run(args),
         Command::GenerateConfig(args) => setup::generate(&args),
         Command::Identity(args) => setup::identity(&args, remote.json),

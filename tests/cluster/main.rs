@@ -62,6 +62,7 @@ mod owners;
 mod parents;
 mod partitions;
 mod paused;
+mod people;
 #[cfg(feature = "kafka")]
 mod private_fields;
 mod reads;

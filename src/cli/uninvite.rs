@@ -1,0 +1,89 @@
+//! `uninvite`: removes a person, and says which tokens that has ended.
+
+use std::io::{IsTerminal as _, Write as _};
+
+use serde_json::Value;
+
+use super::Remote;
+use super::client::{Call, Client, fresh, segment};
+use super::error::{Failure, Kind};
+use super::output::{self, cell, say};
+
+const COLUMNS: &[(&str, &str)] = &[("revoked token", "id"), ("name", "name"), ("rights", "rights")];
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The name that was invited
+    name: String,
+    /// Do not ask before an administrator's token is revoked
+    #[arg(long, short)]
+    yes: bool,
+}
+
+pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
+    let (client, name) = (remote.client()?, args.name.as_str());
+    // The caller's own token may be among those that end.
+    let is_open = client.call(&Call::get("/admission")).await?.body["closed"] == false;
+    let (own, others): (Vec<_>, Vec<_>) = unrevoked(&client).await?.into_iter().partition(|it| it["client"] == name);
+    let takes_admins = confirm_admins(&own, args.yes)?;
+    let call = Call::delete(format!("/invitations/{}", segment(name)));
+    client.call(&call.query_if("admins", takes_admins.then_some(true))).await?;
+    check_revoked(&client, name).await?;
+    if remote.json {
+        output::json(&serde_json::json!({ "revoked_tokens": own }))?;
+    } else if !own.is_empty() {
+        output::list(&own, COLUMNS)?;
+    }
+    say(&format!(
+        "The lines and tokens of {name} are revoked, and the workers are dismissed. Jobs that {name} has submitted \
+         continue: `job cancel --client` ends them."
+    ));
+    for token in others.iter().filter(|token| token["name"] == name) {
+        let (id, of) = (cell(&token["id"]), cell(&token["client"]));
+        say(&format!(
+            "warning: the token {id} has this name, but belongs to the client {of}. End it with `token revoke {id}`"
+        ));
+    }
+    if is_open {
+        say("warning: the cluster is open, so the workers can still take part: run `worker admission closed`");
+    }
+    Ok(())
+}
+
+async fn unrevoked(client: &Client) -> Result<Vec<Value>, Failure> {
+    let tokens = client.call(&fresh("/tokens")).await?.body["tokens"].as_array().cloned().unwrap_or_default();
+    Ok(tokens.into_iter().filter(|token| token["state"] != "revoked").collect())
+}
+
+/// Returns whether the tokens include an administrator's.
+fn confirm_admins(tokens: &[Value], is_confirmed: bool) -> Result<bool, Failure> {
+    let is_admin = |token: &&Value| token["rights"].as_array().is_some_and(|rights| rights.contains(&"admin".into()));
+    let admins = Vec::from_iter(tokens.iter().filter(is_admin).map(|token| cell(&token["id"])));
+    if admins.is_empty() || is_confirmed {
+        return Ok(!admins.is_empty());
+    }
+    let finding = format!("this client has tokens with the right admin: {}", admins.join(", "));
+    let mut answer = String::new();
+    if std::io::stdin().is_terminal() {
+        write!(std::io::stderr(), "{finding}\nType yes to revoke them too: ")?;
+        std::io::stdin().read_line(&mut answer)?;
+    }
+    if answer.trim() == "yes" {
+        return Ok(true);
+    }
+    Err(Failure::usage(format!("{finding}. Nothing was changed")).hint("add --yes to revoke them too"))
+}
+
+/// A node of version 0.5.0 revokes only the tokens that invitations gave.
+async fn check_revoked(client: &Client, name: &str) -> Result<(), Failure> {
+    let tokens = match unrevoked(client).await {
+        Err(failure) if failure.has_code("token_revoked") => return Ok(()),
+        tokens => tokens?,
+    };
+    let left = Vec::from_iter(tokens.iter().filter(|token| token["client"] == name).map(|token| cell(&token["id"])));
+    if left.is_empty() {
+        return Ok(());
+    }
+    let message = format!("the invitations are revoked, but {name} still has these tokens: {}", left.join(", "));
+    Err(Failure::new(Kind::Failed, message).hint("end each with `token revoke ID`"))
+}

@@ -1,0 +1,136 @@
+//! One name has one budget, one command removes it, and its books can be repaired after a restore.
+
+use std::process::Command;
+
+use ciro_domain::access::Invitation;
+use serde_json::{Value, json};
+
+use crate::harness::cluster::{Cluster, WITH_TOKENS};
+use crate::strangers::config;
+use crate::{secs, until};
+
+const DAY_MS: i64 = 86_400_000;
+
+/// Both outputs of a command that ends with this code.
+#[track_caller]
+fn said(mut command: Command, code: i32) -> String {
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{command:?}: {text}");
+    text
+}
+
+impl Cluster {
+    async fn in_euros(price: u128, line: &str) -> (Self, String) {
+        let mut cluster = Self::start_with(1, 0, &[WITH_TOKENS]).await;
+        cluster.log_in().await;
+        cluster.administer(&["balance", "unit", "EUR", "--decimals", "2"]);
+        let worker = cluster.trusted(1, &config(price, line)).await.remove(0);
+        (cluster, worker)
+    }
+
+    /// Runs an administrator's command, whose words have no spaces, and checks its exit code and its output.
+    #[track_caller]
+    fn expect(&self, line: &str, code: i32, words: &str) -> String {
+        let text = said(self.local(0, &Vec::from_iter(line.split(' '))), code);
+        assert!(text.contains(words), "{line}: {text}");
+        text
+    }
+
+    async fn token_of(&self, line: &str) -> String {
+        let secret = line.parse::<Invitation>().unwrap().client.unwrap();
+        let body = json!({"secret": hex::encode(secret.0), "key": "0".repeat(64)});
+        let answer = self.client.post(0, "/access/login", "login", &body).await.unwrap();
+        answer.body["token"].as_str().unwrap().to_owned()
+    }
+
+    async fn submit_with(&self, token: &str, key: &str) -> u16 {
+        let job = json!({"type": "work", "payload": "eA==", "tags": ["of-ben"]});
+        self.client.with_token(token).post(0, "/jobs", key, &job).await.unwrap().status
+    }
+
+    async fn until_jobs(&self, state: &str, count: usize) -> Vec<Value> {
+        let query = format!("tag=of-ben&state={state}");
+        until(secs(60), &query, async || Some(self.list(&query).await).filter(|jobs| jobs.len() == count)).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() {
+    let (cluster, _) = Cluster::in_euros(25, "cat").await;
+    cluster.expect("invite ben --credit 1EUR", 4, "--max-price");
+    cluster.expect("invite ben --credit 1.000EUR --max-price 0.25EUR", 2, "ambiguous");
+    let line = cluster.expect("invite ben --credit 1EUR --max-price 0.25EUR", 0, "ciro_j_");
+    let unused = cluster.expect("invite ben --credit 1EUR", 0, "none was added");
+    let tokens = [cluster.token_of(&line).await, cluster.create_token(0, "ben", "submit")];
+    for number in 0..5 {
+        assert_eq!(cluster.submit_with(&tokens[number % 2], &number.to_string()).await, 201);
+    }
+    cluster.until_jobs("completed", 4).await;
+    let waits = async || cluster.until_jobs("pending", 1).await.pop().filter(|job| job["reason"] == "balance_low");
+    until(secs(60), "the fifth job waits for money", waits).await;
+    assert_eq!(cluster.read("/balance/statement?client=ben").await["spent"], "100");
+    assert_eq!(cluster.read("/payouts").await["payees"][0]["owed"], "100");
+
+    cluster.create_token(0, "ben", "admin");
+    cluster.expect("uninvite ben", 2, "--yes");
+    assert_eq!(cluster.submit_with(&tokens[0], "before").await, 201);
+    assert_eq!(cluster.expect("uninvite ben --yes", 0, "admin").matches("submit\n").count(), 2);
+    for token in &tokens {
+        assert_eq!(cluster.submit_with(token, "after").await, 401);
+    }
+    let secret = hex::encode(unused.parse::<Invitation>().unwrap().client.unwrap().0);
+    let login = cluster.client.post(0, "/access/login", "late", &json!({"secret": secret, "key": secret})).await;
+    assert_eq!(login.unwrap().code(), "invitation_revoked");
+    cluster.expect("invite ben", 0, "has had jobs");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_token_that_ignores_a_balance_is_named_and_a_set_balance_ends_at_its_amount() {
+    let (cluster, _) = Cluster::in_euros(400, "sleep 600").await;
+    let token = cluster.create_token(0, "ben", "submit");
+    for line in ["balance credit ben 10EUR", "token create --name ben --can submit", "invite ben"] {
+        cluster.expect(line, 0, "balance bind ben");
+    }
+    cluster.expect("balance bind ben", 4, "--max-price");
+    assert!(!cluster.expect("balance bind ben --max-price 4EUR", 0, "1000").contains("warning"));
+    for key in ["one", "two"] {
+        cluster.submit_with(&token, key).await;
+    }
+    cluster.until_jobs("running", 2).await;
+    cluster.expect("balance set ben 1EUR", 0, "700");
+    cluster.expect("job cancel-all --client ben", 0, "");
+    assert_eq!(cluster.read("/balance?client=ben").await["available"], "100");
+    let csv = cluster.expect("balance statement ben --csv", 0, "last balance set\",-7.00");
+    assert_eq!(cluster.administer(&["balance", "statement", "ben", "--spreadsheet"]), format!("\u{feff}{csv}"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_a_restore_each_lost_month_says_so_and_lost_earnings_can_be_paid() {
+    let (mut cluster, worker) = Cluster::in_euros(25, "cat").await;
+    cluster.expect("invite ben --credit 1EUR --max-price 0.25EUR", 0, "");
+    let backup = cluster.file("backup", b"");
+    cluster.cli(0, &["cluster", "backup", &backup]);
+    cluster.kill(0);
+    cluster.replace_nodes();
+    assert_eq!(cluster.cli_on_stopped(0, &["cluster", "restore", &backup]).0, Some(0));
+    cluster.nodes[0].machine.wall_clock(62 * DAY_MS);
+    cluster.launch(0);
+    cluster.ready(0).await;
+
+    cluster.expect(&format!("payout record {worker} 19.73EUR"), 4, "not in the list");
+    let correct = format!("payout correct {worker} --add 19.73EUR --note lost --idempotency-key 1");
+    assert_eq!(cluster.expect(&correct, 0, "1973"), cluster.expect(&correct, 0, "1973"));
+    cluster.expect(&format!("payout record {worker} 999EUR"), 4, "999.00 EUR is more than the 19.73 EUR");
+    cluster.expect(&format!("payout record {worker} 19.73EUR"), 0, "1973");
+    cluster.expect("payout corrections", 0, "lost");
+    cluster.expect("payout list", 0, "payout end-warning");
+    cluster.expect("payout end-warning", 0, "");
+    assert!(!cluster.expect("payout list", 0, "1973").contains("warning"));
+
+    let first: ciro_domain::books::Month =
+        cluster.read("/balance/statement?client=ben").await["first_month"].as_str().unwrap().parse().unwrap();
+    for month in [first, first.next(), first.next().next()] {
+        cluster.expect(&format!("balance statement ben --month {month}"), 0, "this month may lack entries");
+    }
+}
