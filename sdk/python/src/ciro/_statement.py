@@ -33,6 +33,8 @@ class Statement:
     closing: int
     symbol: str | None
     decimals: int
+    warning: str | None = None
+    """Set if a restore may have lost entries or spending of this month."""
 
 
 async def read_statement(transport: Transport, client: str | None, month: str | None) -> Statement:
@@ -49,6 +51,7 @@ async def read_statement(transport: Transport, client: str | None, month: str | 
         closing=int(body["closing"]),
         symbol=currency["symbol"],
         decimals=currency["decimals"],
+        warning=body.get("warning"),
     )
 
 

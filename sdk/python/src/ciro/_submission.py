@@ -10,6 +10,7 @@ import os
 import re
 import warnings
 from collections.abc import Mapping, Sequence
+from fractions import Fraction
 from pathlib import Path
 from typing import IO, Any, TypeAlias, TypedDict
 
@@ -166,9 +167,15 @@ def seconds_of(duration: object) -> object:
         return round(duration.total_seconds())
     if not isinstance(duration, str):
         return duration
-    if not (written := re.fullmatch(r"([0-9]+) *([smhd])", duration)):
-        raise ValueError(f"{duration!r} is no duration: expected seconds, or a text such as '90s', '10m' or '2h'")
-    return int(written[1]) * {"s": 1, "m": 60, "h": 3600, "d": 86400}[written[2]]
+    text = duration.strip()
+    if re.fullmatch("[0-9]+", text):
+        return int(text)
+    units = {"ms": Fraction(1, 1000), "sec": 1, "s": 1, "min": 60, "m": 60, "h": 3600, "d": 86400}
+    part = rf"([0-9]+\.?[0-9]*|\.[0-9]+)\s*({'|'.join(units)})\s*"
+    seconds = sum(Fraction(number) * units[unit] for number, unit in re.findall(part, text))
+    if not re.fullmatch(f"(?:{part})+", text) or seconds != int(seconds):
+        raise ValueError(f"{duration!r} is no duration: expected whole seconds, or a text such as '90s' or '1h30m'")
+    return int(seconds)
 
 
 def _text(value: object) -> object:
