@@ -7,7 +7,10 @@ use super::node_url;
 const USUAL: &str = "check that the node is running, or choose others with --node or CIRO_NODE";
 
 pub const OTHER_SERVER: &str = "the server at this address is not the node that the invitation, login or URL names, so \
-                                nothing was sent to it. Ask the cluster's operator for its address";
+                                nothing was sent to it";
+
+pub const MOVED: &str = "If the cluster has moved or was restored, run `ciro-coordinator move ADDRESS…` with the \
+                         addresses from its administrator, who gets them from `cluster address`";
 
 pub fn unreachable(url: &Url) -> String {
     let host = url.host_str().unwrap_or_default();

@@ -5,6 +5,8 @@
 //! its outcome is unknown. That is safe for reads, for submissions with an idempotency key, and for other idempotent
 //! calls.
 
+mod failures;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,11 +17,13 @@ use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 
+use self::failures::is_distrust;
 pub use super::call::Call;
 use super::credential::Credential;
 use super::error::{Failure, Kind, chain};
+use super::known_members::{Follower, HEADER as MEMBERS};
 use super::node_url::{parse, without_credentials};
-use super::{advice, local, tls};
+use super::tls;
 use ciro_api::is_older_session;
 use ciro_base::{clock, egress};
 
@@ -40,9 +44,6 @@ const WARNING: &str = "X-Ciro-Warning";
 /// Maximum size of an answer that is read into memory, such as that to a batch or a full page of a list.
 const ANSWER_MAX: usize = 256 << 20;
 
-/// In the text of an error if the node has ended the handshake.
-const ALERT: &str = "received fatal alert";
-
 /// A client that can use any node of a cluster.
 #[derive(Debug)]
 pub struct Client {
@@ -60,6 +61,8 @@ pub struct Client {
     credential: Option<Credential>,
     /// The socket that all calls go through, whatever the node's URL.
     socket: Option<PathBuf>,
+    /// Set if the nodes are those of the login.
+    follower: Option<Follower>,
 }
 
 /// What a node answered.
@@ -116,6 +119,7 @@ impl Client {
             warnings: Some(Mutex::default()),
             credential: None,
             socket: None,
+            follower: None,
         })
     }
 
@@ -152,11 +156,19 @@ impl Client {
             warnings: None,
             credential: None,
             socket: self.socket.clone(),
+            follower: None,
         }
     }
 
+    /// Keeps a login's members current. The client must have been made with the follower's URLs.
+    #[must_use]
+    pub fn following(self, follower: Follower) -> Self {
+        Self { current: follower.first().into(), follower: Some(follower), ..self }
+    }
+
+    /// The nodes that were named, without the spare ones that a login has learned.
     pub fn nodes(&self) -> impl Iterator<Item = String> {
-        (0..self.nodes.len()).map(move |node| self.name(node))
+        (0..self.follower.as_ref().map_or(self.nodes.len(), Follower::named)).map(move |node| self.name(node))
     }
 
     /// A node as messages name it.
@@ -173,11 +185,20 @@ impl Client {
     ///
     /// The cluster refused the call, or no node could serve it within the patience.
     pub async fn call(&self, call: &Call) -> Result<Answer, Failure> {
-        self.call_from(self.current.load(Ordering::Relaxed), call).await
+        self.call_in_turn(self.current.load(Ordering::Relaxed), call).await
     }
 
     /// Like [`Self::call`], but starts with node number `first`, to distribute many calls.
     pub async fn call_from(&self, first: usize, call: &Call) -> Result<Answer, Failure> {
+        match &self.follower {
+            // Each call to a server that is switched off would wait for the connection.
+            Some(follower) if follower.has_failed_over() => self.call(call).await,
+            Some(follower) => self.call_in_turn(first % follower.named(), call).await,
+            None => self.call_in_turn(first, call).await,
+        }
+    }
+
+    async fn call_in_turn(&self, first: usize, call: &Call) -> Result<Answer, Failure> {
         let give_up = clock::instant() + self.patience;
         let mut pause = FIRST_PAUSE;
         let mut last: Option<Failure> = None;
@@ -246,14 +267,17 @@ impl Client {
     pub async fn open(&self, path: &str, headers: &[(&str, &str)]) -> Result<reqwest::Response, Failure> {
         let give_up = clock::instant() + self.patience;
         let mut node = self.current.load(Ordering::Relaxed) % self.nodes.len();
+        let mut tried = 0;
         loop {
+            tried += 1;
             let request = self.request(node, Method::GET, path);
             let request = self.in_session(request);
             let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
             let failure = match tokio::time::timeout(STREAM_LIMIT, self.send(node, request)).await {
-                Err(_) => Failure::new(Kind::Unreachable, format!("{} does not answer", self.name(node))),
+                Err(_) => self.silent(node),
                 Ok(Ok(response)) if response.status().is_success() => {
                     self.note_session(&response);
+                    self.note_members(node, &response);
                     return Ok(response);
                 }
                 Ok(Ok(response)) => match self.judge(node, response, &Call::get(path)).await {
@@ -263,7 +287,9 @@ impl Client {
                 },
                 Ok(Err(error)) => self.unreachable(node, &error),
             };
-            if clock::instant() >= give_up || (self.nodes.len() == 1 && is_distrust(&failure)) {
+            if (clock::instant() >= give_up && tried >= self.nodes.len())
+                || (self.nodes.len() == 1 && is_distrust(&failure))
+            {
                 return Err(failure);
             }
             self.pass_over();
@@ -282,7 +308,12 @@ impl Client {
         // This can not fail: `parse` ensured that the base ends in a slash, and all paths are from this program.
         let base = &self.nodes[node % self.nodes.len()];
         let url = base.join(path.trim_start_matches('/')).unwrap_or_else(|_| base.clone());
-        self.http.request(method, url)
+        let request = self.http.request(method, url);
+        if self.follower.as_ref().is_some_and(Follower::wants_members) {
+            request.header(MEMBERS, "list")
+        } else {
+            request
+        }
     }
 
     /// Sends a request with the token. If the node refuses the token, and its file has another one by now, the request
@@ -316,6 +347,12 @@ impl Client {
         let old = session.as_ref().and_then(|old| old.to_str().ok()).unwrap_or_default();
         if !is_older_session(token.to_str().unwrap_or_default(), old) {
             *session = Some(token.clone());
+        }
+    }
+
+    fn note_members(&self, node: usize, response: &reqwest::Response) {
+        if let Some(follower) = self.follower.as_ref().filter(|_| response.status().is_success()) {
+            follower.note_answer(node, response.headers().get(MEMBERS).and_then(|list| list.to_str().ok()));
         }
     }
 
@@ -358,6 +395,7 @@ impl Client {
     async fn judge(&self, node: usize, response: reqwest::Response, call: &Call) -> Attempt {
         let status = response.status().as_u16();
         self.note_session(&response);
+        self.note_members(node, &response);
         self.warn_once(&response);
         let body = match read(response).await {
             Ok(body) => body,
@@ -377,30 +415,6 @@ impl Client {
             _ => Attempt::Final(failure),
         }
     }
-
-    fn unreachable(&self, node: usize, error: &reqwest::Error) -> Failure {
-        // The error's own text would contain the URL, perhaps with credentials.
-        let reason = match error {
-            error if error.is_timeout() => "no answer in time".to_owned(),
-            error => egress::innermost(error),
-        };
-        let message = format!("{} is not reachable: {reason}", self.name(node));
-        let failure = Failure::new(Kind::Unreachable, message);
-        let url = &self.nodes[node % self.nodes.len()];
-        let hint = match is_distrust(&failure) {
-            true if failure.message.contains(ALERT) => tls::REFUSED.to_owned(),
-            true if self.has_peer_ids => advice::OTHER_SERVER.to_owned(),
-            true => advice::unknown_certificate(url),
-            false if self.socket.is_some() => local::OTHERS.to_owned(),
-            false => advice::unreachable(url),
-        };
-        failure.hint(hint)
-    }
-
-    fn broken(&self, node: usize, reason: &str) -> Failure {
-        let message = format!("the answer of {} was interrupted: {reason}", self.name(node));
-        Failure::new(Kind::Unreachable, message).doubtful()
-    }
 }
 
 /// The request with a token, which replaces a password in the node's URL.
@@ -419,12 +433,6 @@ fn with_settings(builder: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
         .user_agent(concat!("ciro-coordinator/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
         .no_proxy()
-}
-
-/// Whether the node's certificate was refused, or the node refused the client's. The library has no error type for
-/// either.
-fn is_distrust(failure: &Failure) -> bool {
-    failure.message.contains("invalid peer certificate") || failure.message.contains(ALERT)
 }
 
 /// The body as JSON. Text that is not JSON becomes a string.
@@ -456,27 +464,4 @@ pub(super) fn fresh(path: &str) -> Call {
 }
 
 #[cfg(test)]
-mod tests {
-    use ciro_base::egress::test_server::Https;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_private_authority_is_trusted_only_if_it_is_named() {
-        let server = Https::start(b"{}").await;
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), &server.authority).unwrap();
-        let node = parse(&server.url("localhost", "")).unwrap();
-        let ask = async |authorities: &[egress::Authority]| {
-            let http = with_settings(tls::trusting(vec![], authorities, None).unwrap()).build().unwrap();
-            let client = Client::with(http, vec![node.clone()], Duration::from_secs(60)).unwrap();
-            client.call(&Call::get("/status")).await
-        };
-        let named = egress::system_authorities(|name| (name == "SSL_CERT_FILE").then(|| file.path().into()));
-        assert_eq!((named.len(), ask(&named).await.unwrap().status), (1, 200));
-        let started = clock::instant();
-        let refused = ask(&[]).await.unwrap_err();
-        assert!(started.elapsed() < Duration::from_secs(30), "a refused certificate is not retried");
-        assert!(refused.hint.unwrap().contains("SSL_CERT_FILE"));
-    }
-}
+mod tests;

@@ -37,6 +37,8 @@ const NODES: &[(&str, &str)] = &[
 pub enum Command {
     /// The members and their logs; with several --node, the view of each node
     Status,
+    /// Print the command that turns logins and workers to this node, after a restore or a change of address
+    Address,
     /// The changes of leader that the node has seen since it started
     Elections,
     /// The cluster's feature level, and the levels that each member's build supports
@@ -80,6 +82,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
     match command {
         Command::Status => views(&client, remote).await,
+        Command::Address => super::moving::show_address(&client, remote).await,
         Command::Elections => {
             let answer = client.call(&Call::get("/cluster/elections")).await?.body;
             let elections = answer["elections"].as_array().map_or(&[][..], Vec::as_slice);

@@ -15,6 +15,7 @@ use reqwest::header::HeaderValue;
 
 use super::DEFAULT_NODE;
 use super::error::Failure;
+use super::known_members::peer_id;
 use super::login_file::Login;
 use super::output::say;
 use super::{node_url, tls};
@@ -72,15 +73,21 @@ impl Credential {
         Ok(Self { header: Mutex::new(header), file: is_regular.then(|| path.to_owned()), only: None })
     }
 
-    /// The token that `login` stored, for the nodes that it was stored with.
+    /// The token that `login` stored, for the nodes that it was stored with and those that they have named. It is also
+    /// for the nodes in `named`, if each of them must prove one of these peer ids.
     ///
     /// # Errors
     ///
     /// The file was changed, and has no token or no URL.
-    pub fn of_login(login: &Login) -> Result<Self, Failure> {
+    pub fn of_login(login: &Login, named: &[String]) -> Result<Self, Failure> {
         let header = bearer(login.token.expose());
         let header = header.ok_or_else(|| Failure::usage("the stored token is damaged").hint("repeat `login`"))?;
-        let mut nodes = login.urls().iter().map(|url| node_url::parse(url)).collect::<Result<Vec<_>, _>>()?;
+        let mut urls = [&login.urls()[..], login.follower().urls()].concat();
+        let ids: Vec<_> = urls.iter().filter_map(|url| peer_id(url)).collect();
+        if named.iter().all(|url| peer_id(url).is_some_and(|id| ids.contains(&id))) {
+            urls.extend_from_slice(named);
+        }
+        let mut nodes = urls.iter().map(|url| node_url::parse(url)).collect::<Result<Vec<_>, _>>()?;
         // The client removes peer ids from the URLs of its nodes.
         tls::take_peer_ids(&mut nodes)?;
         Ok(Self { header: Mutex::new(header), file: None, only: Some(nodes) })
@@ -127,7 +134,7 @@ pub fn choose(
     };
     let credential = match given {
         Some(given) => given,
-        None => Credential::of_login(&login)?,
+        None => Credential::of_login(&login, &named)?,
     };
     let nodes = if named.is_empty() { login.urls() } else { named };
     Ok((nodes, Some(credential)))
@@ -209,6 +216,16 @@ mod tests {
         let given = Credential::given(None, Some("t")).unwrap();
         let (_, given) = choose(named, given, || panic!("nothing is missing")).unwrap();
         assert_eq!(shown(&given.unwrap(), "http://b:1").as_deref(), Some("Bearer t"));
+    }
+
+    #[test]
+    fn a_stored_token_follows_its_peer_id_to_another_address() {
+        let url = |key: u8, host: &str| format!("https://{}@{host}", ciro_domain::PeerId([key; 32]));
+        let login = Login::new(vec![url(1, "a")], Secret::new("t"));
+        let is_sent = |named: &[String]| shown(&Credential::of_login(&login, named).unwrap(), "https://b").is_some();
+        assert!(is_sent(&[url(1, "b")]));
+        assert!(!is_sent(&[url(2, "b")]) && !is_sent(&["https://b".to_owned()]));
+        assert!(!is_sent(&[url(1, "b"), url(2, "c")]), "the client would accept the second id at both addresses");
     }
 
     #[test]

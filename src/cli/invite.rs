@@ -8,14 +8,15 @@ use serde_json::{Value, json};
 
 use super::booked_amount::BookedAmount;
 use super::client::{Call, Client, fresh};
+use super::cluster_addresses::Addresses;
 use super::credential::tidy;
 use super::error::{Failure, Kind};
 use super::members::{rows, seconds};
 use super::output::{self, say};
 use super::{Remote, currency, node_url};
 
-/// Number of bytes that are read of an invitation's file.
-const FILE_MAX: u64 = 16 << 10;
+/// Number of bytes that are read of an invitation's file, which may be a whole mail.
+const FILE_MAX: u64 = 1 << 20;
 
 const COLUMNS: &[(&str, &str)] =
     &[("name", "name"), ("for", "role"), ("state", "state"), ("used by", "used_by"), ("expires", "expires_at")];
@@ -74,6 +75,7 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
         ));
     }
     if remote.json {
+        addresses(args, &answer).warnings().for_each(|warning| say(&warning));
         return output::json(&answer);
     }
     output::line(&output::cell(&answer["invitation"]))?;
@@ -116,13 +118,18 @@ async fn has_had_jobs(name: &str, client: &Client) -> Result<bool, Failure> {
     }
 }
 
+/// Those that the line's secrets need.
+fn addresses(args: &Args, answer: &Value) -> Addresses {
+    let mut addresses = Addresses::of(answer);
+    addresses.urls.retain(|_| !args.worker_only);
+    addresses.multiaddrs.retain(|_| !args.client_only);
+    addresses
+}
+
 fn warn_of_limits(args: &Args, answer: &Value) {
-    if !args.worker_only {
-        warn_of_loopback(&answer["urls"]);
-    }
-    if !args.client_only && texts(&answer["multiaddrs"]).all(ciro_mesh::is_loopback) {
-        say("warning: workers on other machines cannot reach the node: set network.listen_address = \"0.0.0.0\"");
-    }
+    let addresses = addresses(args, answer);
+    say(&format!("That person's machine must reach one of these hosts: {}", addresses.hosts().join(", ")));
+    addresses.warnings().for_each(|warning| say(&warning));
     if answer["closed"] == false {
         say("warning: people without an invitation can also take part. To close the cluster, run `worker admission \
              closed` and `access require`");

@@ -22,6 +22,7 @@ mod chain;
 mod checkpoint_warnings;
 mod client;
 mod cluster;
+mod cluster_addresses;
 mod cost;
 mod coverage;
 mod credential;
@@ -37,6 +38,7 @@ mod flags;
 mod groups;
 mod history;
 mod ignore;
+mod moving;
 mod names;
 mod screen;
 mod views;
@@ -46,6 +48,7 @@ mod invite;
 mod job;
 mod job_filters;
 mod kafka;
+mod known_members;
 mod labels;
 mod local;
 mod login;
@@ -63,6 +66,7 @@ mod outcome;
 mod output;
 mod output_dir;
 mod pages;
+mod pasted;
 mod receipt;
 mod rerun;
 mod restore;
@@ -151,7 +155,7 @@ struct Cli {
 #[derive(Clone, Debug, Default, Args)]
 #[command(next_help_heading = "Reaching a cluster")]
 pub struct Remote {
-    /// URL of a node; repeat the option or separate URLs by commas for several nodes. By default the node of the last
+    /// URL of a node; repeat the option or separate URLs by commas for several nodes. By default the nodes of the last
     /// login, or http://127.0.0.1:8080
     #[arg(long, global = true, value_name = "URL", env = "CIRO_NODE", value_delimiter = ',')]
     node: Vec<String>,
@@ -186,7 +190,15 @@ impl Remote {
         if let Some(named) = &self.local {
             return Client::local(&local::socket(named)?, self.patience());
         }
-        let (nodes, credential) = credential::choose(self.named(), self.given_token()?, Login::stored)?;
+        let given = self.given_token()?;
+        if self.named().is_empty()
+            && let Some(login) = Login::stored()?
+        {
+            let credential = given.map_or_else(|| Credential::of_login(&login, &[]), Ok)?;
+            let follower = login.follower();
+            return Ok(self.connect(follower.urls())?.showing(Some(credential)).following(follower));
+        }
+        let (nodes, credential) = credential::choose(self.named(), given, Login::stored)?;
         Ok(self.connect(&nodes)?.showing(credential))
     }
 
@@ -309,6 +321,9 @@ enum Command {
     /// terminal or standard input
     #[command(args(idle(&["token_file", "local", "json"])))]
     Login(login::Args),
+    /// Turn this account's login and this machine's worker to a cluster that has moved or was restored
+    #[command(args(idle(&["token_file", "local", "json"])))]
+    Move(moving::Args),
     /// Remove what `login` stored. The token itself stays valid
     #[command(args(idle(&["node", "patience", "json"])))]
     Logout,
@@ -363,6 +378,7 @@ pub fn main() -> ExitCode {
         }
         Err(told) => {
             // Help and version are printed here. An error because the reader has closed the output is ignored.
+            let told = pasted::without_invitation(told);
             let _ = told.print();
             return ExitCode::from(u8::try_from(told.exit_code()).unwrap_or(Kind::Usage as u8));
         }
@@ -403,6 +419,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Access(command) => block_on(access::run(command, &remote)),
         Command::Audit(args) => block_on(audit::run(&args, &remote)),
         Command::Login(args) => block_on(login::login(&args, &remote)),
+        Command::Move(args) => moving::run(&args, &remote),
         Command::Logout => login::logout(),
         Command::Verify(args) => receipt::verify(&args, &remote),
         Command::Status => block_on(cluster::status(&remote)),

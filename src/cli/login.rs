@@ -2,12 +2,13 @@
 //!
 //! No secret is sent before the node has proved its identity, or has said that it takes tokens over plain HTTP.
 
+use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
 use ciro_base::files;
 use ciro_base::secret::Secret;
 use ciro_domain::Digest;
-use ciro_domain::access::{INVITATION_PREFIX, Invitation, NodeAddresses, TokenId, TokenSecret};
+use ciro_domain::access::{Invitation, NodeAddresses, TokenId, TokenSecret};
 use serde_json::json;
 
 use super::client::Call;
@@ -15,11 +16,11 @@ use super::credential::{Credential, tidy};
 use super::error::{Failure, Kind, cannot};
 use super::login_file::{self, Login, own_file};
 use super::output::say;
-use super::{DEFAULT_NODE, Remote, advice, invite, node_url, output, typed, worker_program};
+use super::{DEFAULT_NODE, Remote, advice, invite, known_members, node_url, output, typed, worker_program};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The line that `invite` printed; - reads it from standard input. Or the URLs of nodes, with commas between them;
+    /// The line that `invite` printed, or a message with it; - reads it from standard input. Or the URLs of nodes, with commas between them;
     /// by default those of --node, or of the last login
     #[arg(value_name = "INVITATION|URL")]
     url: Option<String>,
@@ -32,30 +33,39 @@ pub async fn login(args: &Args, remote: &Remote) -> Result<(), Failure> {
     let path = own_file()?;
     worker_program::refuse_login_beside_client_code()?;
     let typed = args.url.as_deref();
-    let login = if args.invitation_file.is_some() || typed.is_some_and(|text| text == "-" || is_invitation(text)) {
+    let login = if args.invitation_file.is_some() || typed.is_some_and(|text| text == "-" || Invitation::is_in(text)) {
         exchange(&invite::read(typed, args.invitation_file.as_deref())?, remote, &path).await?
     } else {
         let urls = addresses(args, remote, &path)?;
+        if typed.is_some() && path.exists() && io::stdin().is_terminal() {
+            say("To keep your token at a cluster's new address, use `ciro-coordinator move` instead.");
+        }
         match typed::secret("token: ", "paste a token, or redirect standard input from the token's file")? {
-            text if is_invitation(&text) => exchange(&invite::read(Some(&text), None)?, remote, &path).await?,
+            text if Invitation::is_in(&text) => exchange(&invite::read(Some(&text), None)?, remote, &path).await?,
             text => with_token(urls, &text, remote).await?,
         }
     };
-    let client = remote.connect(&login.urls())?.showing(Some(Credential::of_login(&login)?));
+    store(login, &path, remote).await
+}
+
+/// Stores a login if its nodes know its token, and learns the other members from them.
+pub async fn store(login: Login, path: &Path, remote: &Remote) -> Result<(), Failure> {
+    let client = remote.connect(&login.urls())?.showing(Some(Credential::of_login(&login, &[])?));
     let caller = client.call(&Call::get("/access/me")).await?.body;
     // As long as no token is required, a node also answers callers with a wrong one.
     if caller["token"].is_null() {
         let message = format!("{} does not know this token", login.url);
         return Err(Failure::new(Kind::Refused, message).hint("`ciro-coordinator token create` makes one"));
     }
-    login.write(&path).map_err(|error| cannot("write", &path, &error))?;
+    // The members that an earlier login has learned may be those before a restore.
+    remove(&known_members::file(path))?;
+    login.write(path).map_err(|error| cannot("write", path, &error))?;
+    let login = login.with_members(path);
+    // If this fails, the next command learns them.
+    drop(client.following(login.follower()).call(&Call::get("/access/me")).await);
     let (name, rights) = (output::cell(&caller["name"]), output::cell(&caller["rights"]));
     say(&format!("logged in to {} as {name}, with these rights: {rights}", login.url));
     Ok(())
-}
-
-fn is_invitation(text: &str) -> bool {
-    tidy(text).starts_with(INVITATION_PREFIX)
 }
 
 /// The nodes to log in to.
@@ -116,7 +126,9 @@ async fn exchange(invitation: &Invitation, remote: &Remote, path: &Path) -> Resu
 
 pub fn logout() -> Result<(), Failure> {
     let path = own_file()?;
-    [login_file::key_file(&path), path]
-        .iter()
-        .try_for_each(|file| files::remove(file).map_err(|error| cannot("remove", file, &error)))
+    [login_file::key_file(&path), known_members::file(&path), path].iter().try_for_each(|file| remove(file))
+}
+
+fn remove(file: &Path) -> Result<(), Failure> {
+    files::remove(file).map_err(|error| cannot("remove", file, &error))
 }

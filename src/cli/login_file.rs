@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::error::{Failure, cannot};
+use super::known_members::{self, Follower, KnownMembers};
 
 /// The file, below the user's directory for configurations.
 const FILE: &str = "ciro-coordinator/login";
@@ -23,16 +24,30 @@ pub struct Login {
     /// The URLs after the first. Earlier versions ignore them.
     #[serde(default)]
     other_urls: Vec<String>,
+    /// What the login has learned, and the file for that.
+    #[serde(skip)]
+    members: (KnownMembers, PathBuf),
 }
 
 impl Login {
     pub fn new(urls: Vec<String>, token: Secret) -> Self {
         let mut urls = urls.into_iter();
-        Self { url: urls.next().unwrap_or_default(), token, other_urls: urls.collect() }
+        Self { url: urls.next().unwrap_or_default(), token, other_urls: urls.collect(), members: Default::default() }
     }
 
     pub fn urls(&self) -> Vec<String> {
         std::iter::once(&self.url).chain(&self.other_urls).cloned().collect()
+    }
+
+    /// The login with the members that it has learned, and will learn, beside the file `path`.
+    pub fn with_members(self, path: &Path) -> Self {
+        let file = known_members::file(path);
+        Self { members: (KnownMembers::read(&file, self.token.expose(), &self.urls()), file), ..self }
+    }
+
+    pub fn follower(&self) -> Follower {
+        let (known, file) = self.members.clone();
+        Follower::new(file, known, &self.urls())
     }
 
     /// Reads what `login` stored for this user.
@@ -47,7 +62,7 @@ impl Login {
     pub fn read(path: &Path) -> Result<Option<Self>, Failure> {
         let damaged = |_| Failure::usage(format!("{} is damaged", path.display())).hint("`login` writes it again");
         match fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(damaged),
+            Ok(bytes) => Ok(Some(serde_json::from_slice::<Self>(&bytes).map_err(damaged)?.with_members(path))),
             // With `sudo -u`, the directory may belong to another user.
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => Ok(None),
             Err(error) => Err(cannot("read", path, &error)),

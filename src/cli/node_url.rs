@@ -3,12 +3,17 @@
 use std::net::IpAddr;
 
 use ciro_domain::PeerId;
+use ciro_domain::access::Invitation;
 use reqwest::Url;
 
 use super::error::Failure;
 
 /// The URL of a node, with `http://` unless a scheme was typed, and a slash at the end.
 pub fn parse(node: &str) -> Result<Url, Failure> {
+    if Invitation::is_in(node) || node.starts_with("ciro_t_") {
+        let hint = "give an invitation to `ciro-coordinator login`, and a token in CIRO_TOKEN";
+        return Err(Failure::usage("a secret is in the place of a node's URL").hint(hint));
+    }
     let full = if node.contains("://") { node.to_owned() } else { format!("http://{node}") };
     let url = Url::parse(&format!("{}/", full.trim_end_matches('/')));
     match url {
@@ -30,4 +35,14 @@ pub fn without_credentials(url: &Url) -> String {
 pub fn is_loopback(url: &Url) -> bool {
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+/// Whether other machines would reach themselves at this URL.
+pub fn is_local(url: &Url) -> bool {
+    is_local_host(url.host_str().unwrap_or_default().trim_matches(['[', ']']))
+}
+
+pub fn is_local_host(host: &str) -> bool {
+    let is_local = |address: IpAddr| address.to_canonical().is_loopback() || address.is_unspecified();
+    host.to_ascii_lowercase().split('.').any(|label| label == "localhost") || host.parse().is_ok_and(is_local)
 }

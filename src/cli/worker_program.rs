@@ -5,6 +5,7 @@ mod control;
 mod host;
 mod job_types;
 mod join;
+mod moving;
 mod ollama;
 mod package_service;
 mod places;
@@ -29,6 +30,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::client_code::refuse_login as refuse_login_beside_client_code;
+pub(crate) use self::moving::move_all as move_workers;
 use super::error::Failure;
 use super::setup::{completion_script, write_manual};
 
@@ -41,10 +43,11 @@ const SECOND_SIGNAL: u8 = 130;
 const FILES: u64 = 16_384;
 
 pub fn main() -> ExitCode {
-    let args = Args::parse();
+    let args = Args::try_parse().unwrap_or_else(|error| super::pasted::without_invitation(error).exit());
     let done = match &args.command {
         Some(Command::Join(join)) => Ok(exit_code(join::run(&args, join))),
         Some(Command::Setup(answers)) => Ok(exit_code(setup::run(&args, answers))),
+        Some(Command::Move { addresses }) => Ok(exit_code(moving::run(&args, addresses))),
         Some(Command::Status { json }) => Ok(exit_code(control::status(&args, *json))),
         Some(Command::Pause { now: false }) => Ok(exit_code(control::set_paused(&args, true))),
         Some(Command::Pause { now: true }) => Ok(exit_code(control::pause_now(&args))),

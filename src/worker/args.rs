@@ -147,6 +147,12 @@ pub enum Command {
     Join(Box<Join>),
     /// Ask a few questions, test this machine, and write a configuration that earns
     Setup(Box<Setup>),
+    /// Turn this worker to a cluster that has moved or was restored. `ciro-coordinator move` also does that
+    Move {
+        /// What `ciro-coordinator cluster address` shows the administrator. Only the multiaddrs count
+        #[arg(value_name = "ADDRESS", required = true)]
+        addresses: Vec<String>,
+    },
     /// Show the connection, jobs and earnings of a running worker, and why it gets no jobs
     Status {
         /// Print JSON

@@ -25,7 +25,7 @@ pub(super) fn status(args: &Args, as_json: bool) -> Result<(), Failure> {
 }
 
 /// The data directory, if a worker has ever run in it.
-fn worker_directory(args: &Args) -> Result<PathBuf, Failure> {
+pub(super) fn worker_directory(args: &Args) -> Result<PathBuf, Failure> {
     let data_dir = places::data_dir(args)?;
     if !data_dir.join("worker.key").try_exists().map_err(|error| failure(&data_dir, &error))? {
         return Err(not_running(&data_dir));
@@ -102,7 +102,7 @@ pub(super) fn clear_cache(args: &Args) -> Result<(), Failure> {
 }
 
 /// A worker of an earlier version closes the connection at an order that it does not know.
-fn send_new(data_dir: &Path, order: Order) -> Result<Option<Status>, Failure> {
+pub(super) fn send_new(data_dir: &Path, order: Order) -> Result<Option<Status>, Failure> {
     match send(data_dir, order)? {
         None if control::is_running(data_dir) => {
             Err(Failure::new(Kind::Failed, "the running worker is too old for this command").hint("restart it"))
@@ -138,7 +138,7 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
     output::line("stopped")
 }
 
-fn send(data_dir: &Path, order: Order) -> Result<Option<Status>, Failure> {
+pub(super) fn send(data_dir: &Path, order: Order) -> Result<Option<Status>, Failure> {
     control::send(data_dir, order).map_err(|error| failure(data_dir, &error))
 }
 

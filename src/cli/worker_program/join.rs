@@ -15,7 +15,7 @@ use nix::unistd::geteuid;
 
 use super::setup::{self, Answers, Purpose};
 use super::{control, package_service, service, trial};
-use crate::error::{Failure, cannot};
+use crate::error::{Failure, Kind, cannot};
 use crate::invite;
 use crate::output::{self, say};
 
@@ -36,14 +36,25 @@ pub(super) fn run(args: &Args, join: &Join) -> Result<(), Failure> {
         ..join.setup.clone()
     };
     let answers = setup::ask(args, &flags, Purpose::Join(secret))?;
-    if flags.service { setup::start_service(&answers) } else { start_here(args, &answers) }
+    let started = if flags.service { setup::start_service(&answers) } else { start_here(args, &answers) };
+    if !started.as_ref().is_err_and(trial::is_not_accepted) {
+        return started;
+    }
+    if flags.service { package_service::disable() } else { stop(args, &answers.settings.data_dir) }?;
+    let message = "the cluster does not accept the invitation, so the worker was switched off again";
+    Err(Failure::new(Kind::Failed, message)
+        .hint("another machine may have just used it. Ask for a new one, and use it with `join --overwrite`"))
+}
+
+fn stop(args: &Args, data_dir: &Path) -> Result<(), Failure> {
+    control::stop(&Args { data_dir: Some(data_dir.to_owned()), ..args.clone() }, false)
 }
 
 fn start_here(args: &Args, answers: &Answers) -> Result<(), Failure> {
     let (config, data_dir) = (&answers.config, &answers.settings.data_dir);
     let unit = setup::write(answers)?;
     if ciro_worker::control::is_running(data_dir) {
-        control::stop(&Args { data_dir: Some(data_dir.clone()), ..args.clone() }, false)?;
+        stop(args, data_dir)?;
     }
     say("Starting the worker…");
     let log = data_dir.join("worker.log");

@@ -43,6 +43,14 @@ pub(super) fn is_installed() -> bool {
     has_unit(NAME)
 }
 
+pub(super) fn is_in_use() -> bool {
+    is_installed() && ["is-enabled", "is-active"].iter().any(|question| run("systemctl", &[question, NAME]).is_ok())
+}
+
+pub(super) fn disable() -> Result<(), Failure> {
+    run("systemctl", &["disable", "--now", NAME])
+}
+
 /// The package comes with a configuration. It may be replaced as long as the service has never run.
 pub(super) fn has_run() -> bool {
     Path::new(PACKAGE_DATA_DIR).join("worker.key").exists()

@@ -11,6 +11,7 @@ use ciro_domain::access::{TicketRefusal, WorkerInvitation};
 use ciro_domain::plural::counted;
 use ciro_mesh::Identity;
 use ciro_worker::args::{Args, Setup};
+use ciro_worker::moving::LEARNED_FILE;
 use ciro_worker::status::Market;
 use ciro_worker::{Settings, survey};
 use tokio::runtime::Runtime;
@@ -139,6 +140,15 @@ fn check_cluster(cluster: &survey::Cluster, flags: &Setup, purpose: Purpose, dat
     };
     if !refusal.is_empty() {
         return Err(Failure::new(Kind::Refused, refusal).hint("ask the cluster's operator for a new invitation"));
+    }
+    let is_unused = cluster.invitation.as_ref().is_some_and(|state| state.worker.is_empty());
+    if let Some(own) = own.filter(|_| is_unused && data_dir.join(LEARNED_FILE).exists()) {
+        say(&format!(
+            "warning: this machine keeps the key of the worker {own}. If it is a copy of another machine, the two would \
+             disconnect each other, and the invitation would be used up. In that case, first stop the worker here and \
+             remove {}",
+            data_dir.join("worker.key").display()
+        ));
     }
     if flags.run_here && !cluster.needs_invitation {
         let hint = "its operator closes it with `ciro-coordinator worker admission closed`";

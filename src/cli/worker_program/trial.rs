@@ -18,6 +18,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A worker that the cluster refuses in this many answers has an invitation that does not work.
 const REFUSALS_MAX: u32 = 30;
 
+const NOT_ACCEPTED: &str = "the worker runs, but the cluster does not accept its invitation";
+
+pub(super) fn is_not_accepted(failure: &Failure) -> bool {
+    failure.message == NOT_ACCEPTED
+}
+
 /// `is_invited`: the worker must also be registered. `log` says where its log is.
 pub(super) fn pass(
     data_dir: &Path,
@@ -37,7 +43,7 @@ pub(super) fn pass(
             refusals += u32::from(is_invited && status.causes.iter().any(|cause| cause.code == "not_admitted"));
         }
         if refusals == REFUSALS_MAX {
-            return Err(failed("the worker runs, but the cluster does not accept its invitation"));
+            return Err(failed(NOT_ACCEPTED));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
