@@ -47,9 +47,7 @@ pub fn pack(entries: &[Entry<'_>], out: impl Write) -> Result<(), Error> {
 
 fn add(builder: &mut tar::Builder<impl Write>, entry: &Entry<'_>) -> Result<(), Error> {
     let name = &entry.name;
-    let time = entry.nanoseconds.max(0);
-    let time = format!("{}.{:09}", time / 1_000_000_000, time % 1_000_000_000);
-    builder.append_pax_extensions([("mtime", time.as_bytes())]).map_err(at(name))?;
+    add_time(builder, entry.nanoseconds.max(0)).map_err(at(name))?;
     let head = |kind, size| {
         let mut head = header(kind, false, size);
         head.set_mode(entry.mode);
@@ -68,6 +66,14 @@ fn add(builder: &mut tar::Builder<impl Write>, entry: &Entry<'_>) -> Result<(), 
         }
     };
     added.map_err(at(name))
+}
+
+/// The library's own extended header has no name, which BusyBox takes for the end of the archive.
+fn add_time(builder: &mut tar::Builder<impl Write>, nanoseconds: i128) -> io::Result<()> {
+    let field = format!(" mtime={}.{:09}\n", nanoseconds / 1_000_000_000, nanoseconds % 1_000_000_000);
+    // The length counts its own two digits.
+    let record = format!("{}{field}", field.len() + 2);
+    append(builder, header(EntryType::XHeader, false, record.len() as u64), Path::new("time"), &mut record.as_bytes())
 }
 
 fn add_open(builder: &mut tar::Builder<impl Write>, mut head: Header, name: &Path, mut file: &File) -> io::Result<()> {

@@ -58,6 +58,18 @@ def test_a_line_has_the_effects_that_it_has_here(env, line):
     assert state("remote") == state("local")
 
 
+def test_links_modes_and_the_order_of_times_survive_the_tools_of_the_worker(env):
+    write(".", {"d/old": "1", "d/new": "2", "moved": "3"})
+    for name, nanoseconds in [("d/old", 5_100_000_000), ("d/new", 5_200_000_000)]:
+        os.utime(name, ns=(nanoseconds, nanoseconds))
+    Path("link").symlink_to("d/old")
+    line = "[ d/new -nt link ] && cp -p d/old copy && chmod 600 d/new && ln -s link more && mv moved d"
+    done = run(env, "ciro-sh", "--trusted", "-c", line)
+    assert done.returncode == 0, done.stderr
+    assert (os.stat("copy").st_mtime_ns, os.stat("d/new").st_mode & 0o777) == (5_100_000_000, 0o600)
+    assert (os.readlink("more"), Path("d/moved").read_text(), Path("moved").exists()) == ("link", "3", False)
+
+
 def test_a_file_that_is_written_with_equal_bytes_is_new_for_make(env):
     write(".", {"stamp": ""})
     os.utime("stamp", (1, 1))
