@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # For the step `packages`: docs/guides/join.md as printed, on a server and three PCs without a container engine.
 
+. "$(dirname "${BASH_SOURCE[0]}")/lab_changes.sh"
+
 lab() {
   local pc line began pcs=(pc-{1,2,3})
   step 'one server and three PCs'
@@ -13,13 +15,14 @@ lab() {
     as_person "$pc" "$(lab_guide 'On each PC' | sed "s/LINE/$line/")" <<<yes || return
   done
   say "from the packages to three workers and logins: $((SECONDS - began)) s"
-  code_runs_on_other_pcs && wrong_steps_name_their_fix "$line" && lab_is_taken_back && shut_down server.example "${pcs[@]}"
+  code_runs_on_other_pcs && wrong_steps_name_their_fix "$line" && second_week && lab_is_taken_back &&
+    shut_down new.example "${pcs[@]}"
 }
 
-# lab_guide SECTION [LANGUAGE]: the first such block of the section.
+# lab_guide SECTION [LANGUAGE [PAGE]]: the first such block of the section.
 lab_guide() {
-  awk -v title="## $1" -v start='```'"${2:-sh}" '$0 == title { found = 1 } inside && /^```$/ { exit } inside
-    found && $0 == start { inside = 1 }' docs/guides/join.md
+  awk -v title="^##+ $1\$" -v start='```'"${2:-sh}" '$0 ~ title { found = 1 } inside && /^```$/ { exit } inside
+    found && $0 == start { inside = 1 }' "docs/${3:-guides/join}.md"
 }
 
 prepare_lab_machine() {
@@ -67,9 +70,9 @@ wrong_steps_name_their_fix() {
     as_person pc-2 "$(as_person server.example "grep -o 'ciro-coordinator login .*' said") <<<$token"
 }
 
-has_no_worker() { as_person server.example 'sudo ciro-coordinator --local --json worker list' | jq -e '.workers == []'; }
+has_no_worker() { administer new.example 'worker list' | jq -e '.workers == []'; }
 
 lab_is_taken_back() {
-  as_person server.example "$(lab_guide 'Take it back')" && within 60 'the workers are dismissed' has_no_worker &&
+  as_person new.example "$(lab_guide 'Take it back')" && within 60 'the workers are dismissed' has_no_worker &&
     fails_with pc-1 token_revoked "$(lab_guide 'Run something')"
 }
