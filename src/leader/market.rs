@@ -66,7 +66,7 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::auction::Win;
 use ciro_domain::refusal::Refusal;
-use ciro_domain::{Applied, JobId, State};
+use ciro_domain::{Applied, JobId, NodeId, State};
 use ciro_mesh::{KEEP_MAX, Topic, is_loopback};
 use fanout::TimeToAward;
 use pauses::{Idle, Linger};
@@ -85,6 +85,7 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
     loop {
         applied.borrow_and_update();
         market.follow_runs(&tasks);
+        market.announce_members();
         market.wait_for_room(&mut commits).await;
         market.award_after_far_bids(&mut inbox, &mut commits).await;
         let begun = clock::instant();
@@ -101,11 +102,17 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
     }
 }
 
+fn members_of(state: &State) -> Vec<NodeId> {
+    state.members().raft_members().map(|(node, _)| node.to_owned()).collect()
+}
+
 struct Market {
     term: TermContext,
     auctioneer: Auctioneer,
     time_to_award: TimeToAward,
     linger: Linger,
+    /// The members that workers were last told of, or those at the start of the term.
+    members: Vec<NodeId>,
 }
 
 /// Outcome of a round.
@@ -122,7 +129,8 @@ impl Market {
     /// as late, not invented.
     fn new(term: TermContext) -> Self {
         let auctioneer = Auctioneer::new(term.number, term.context.client.log_now().0, term.context.options.window);
-        Self { term, auctioneer, time_to_award: TimeToAward::default(), linger: Linger::default() }
+        let members = term.context.client.read(members_of);
+        Self { term, auctioneer, time_to_award: TimeToAward::default(), linger: Linger::default(), members }
     }
 
     async fn round(&mut self, inbox: &mut mpsc::Receiver<BidMessage>) -> Outcome {
@@ -276,6 +284,19 @@ impl Market {
             self.term.context.mesh.publish_to(Topic::Announcements, audience, wire::encode(&message))?;
         }
         Ok(())
+    }
+
+    /// Tells idle workers of a new member, because their only coordinator may fail before the next round.
+    fn announce_members(&mut self) {
+        let members = self.term.context.client.read(members_of);
+        if members == self.members {
+            return;
+        }
+        // The message has no term, so an answer to it is ignored.
+        let message = proto::Announcement { coordinators: self.coordinators(), ..Default::default() };
+        if self.term.context.mesh.publish(Topic::Announcements, wire::encode(&message)).is_ok() {
+            self.members = members;
+        }
     }
 
     /// Addresses of the members, for workers: as in the replicated state, and as configured.
