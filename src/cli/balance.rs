@@ -117,7 +117,13 @@ async fn change(path: &str, args: Change, nodes: &Client, remote: &Remote) -> Re
         body["note"] = note.into();
     }
     let key = args.idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
-    show(nodes, &Call::post(path).body(body).key(key), remote).await
+    let shown = show(nodes, &Call::post(path).body(body).key(key), remote).await;
+    shown.map_err(|failure| match failure.message.contains("no token belongs") {
+        true => failure.hint(
+            "`token list` shows the clients. For an invited person who has not logged in, run `balance bind` first",
+        ),
+        false => failure,
+    })
 }
 
 async fn bind(client: &str, max_price: Option<BookedAmount>, nodes: &Client, remote: &Remote) -> Result<(), Failure> {

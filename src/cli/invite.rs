@@ -1,8 +1,9 @@
 //! `invite`: one line for each person, and how the other commands read that line.
 
+use std::io::Read;
 use std::path::Path;
 
-use ciro_base::operator_files;
+use ciro_base::{operator_files, text_input};
 use ciro_domain::access::Invitation;
 use serde_json::{Value, json};
 
@@ -149,12 +150,19 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
+/// The line itself is ASCII, so the text around it may have any encoding.
+fn mail_text(file: impl Read) -> std::io::Result<String> {
+    let mut bytes = vec![];
+    file.take(FILE_MAX).read_to_end(&mut bytes)?;
+    Ok(text_input::decode(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes)).into_owned())
+}
+
 /// The invitation that was typed, or the one in a file. `-` is standard input in both places.
 pub fn read(typed: Option<&str>, file: Option<&Path>) -> Result<Invitation, Failure> {
     let file = if typed == Some("-") { Some(Path::new("-")) } else { file.filter(|_| typed.is_none()) };
     let text = match file {
         Some(path) => {
-            let text = operator_files::open(path).and_then(|file| operator_files::read_text(file, FILE_MAX));
+            let text = operator_files::open(path).and_then(mail_text);
             let shown = operator_files::shown_path(path).display();
             text.map_err(|error| Failure::usage(format!("read the invitation from {shown}: {error}")))?
         }

@@ -25,6 +25,7 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     // The caller's own token may be among those that end.
     let is_open = client.call(&Call::get("/admission")).await?.body["closed"] == false;
     let (own, others): (Vec<_>, Vec<_>) = unrevoked(&client).await?.into_iter().partition(|it| it["client"] == name);
+    let lines = client.call(&fresh("/invitations")).await?.body["invitations"].as_array().cloned().unwrap_or_default();
     let takes_admins = confirm_admins(&own, args.yes)?;
     let call = Call::delete(format!("/invitations/{}", segment(name)));
     client.call(&call.query_if("admins", takes_admins.then_some(true))).await?;
@@ -38,16 +39,34 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
         "The lines and tokens of {name} are revoked, and the workers are dismissed. Jobs that {name} has submitted \
          continue: `job cancel --client` ends them."
     ));
-    for token in others.iter().filter(|token| token["name"] == name) {
-        let (id, of) = (cell(&token["id"]), cell(&token["client"]));
+    say_workers(&lines, name);
+    let is_alike =
+        |other: &Value| other.as_str().is_some_and(|it| it.trim().to_lowercase() == name.trim().to_lowercase());
+    for token in others.iter().filter(|token| is_alike(&token["name"]) || is_alike(&token["client"])) {
+        let (id, of) = (cell(&token["id"]), token["client"].to_string());
         say(&format!(
-            "warning: the token {id} has this name, but belongs to the client {of}. End it with `token revoke {id}`"
+            "warning: the token {id} has this or a like name, but belongs to the client {of}. End it with `token revoke {id}`"
         ));
     }
     if is_open {
-        say("warning: the cluster is open, so the workers can still take part: run `worker admission closed`");
+        say(
+            "warning: the cluster is open, so the workers can still take part: run `worker admission closed`, and then this command again",
+        );
     }
     Ok(())
+}
+
+/// A machine may have joined again with another person's line. The removed person may still have its key.
+fn say_workers(lines: &[Value], name: &str) {
+    let used = || lines.iter().filter(|line| line["role"] == "worker" && line["state"] == "used");
+    for line in used().filter(|line| line["name"] == name) {
+        let id = cell(&line["used_by"]);
+        say(&format!("The worker {id} is dismissed, and not trusted."));
+        for other in used().filter(|other| other["used_by"] == line["used_by"] && other["name"] != name) {
+            let other = cell(&other["name"]);
+            say(&format!("warning: it has also used a line of {other}. To keep it, run `worker admit {id}`"));
+        }
+    }
 }
 
 async fn unrevoked(client: &Client) -> Result<Vec<Value>, Failure> {

@@ -96,6 +96,8 @@ pub enum Rule {
     RefusalsInCurrency,
     /// While a transaction of the vault is under way, no debt is written off, and no unassigned money is paid out.
     PayoutsLandFirst,
+    /// When a cluster is closed, the workers of people who were removed are not admitted.
+    RemovedStayOut,
 }
 
 impl Rule {
@@ -108,6 +110,7 @@ impl Rule {
             Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait | Self::KnownClients => OFFERS,
             Self::LargerContext => OFFERS,
             Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => PEOPLE,
+            Self::RemovedStayOut => PEOPLE,
         }
     }
 }

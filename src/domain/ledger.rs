@@ -16,7 +16,7 @@ mod reservation;
 
 use serde::{Deserialize, Serialize};
 
-use crate::access::{ClientId, TokenId};
+use crate::access::{ClientId, TokenId, is_name};
 use crate::books::Books;
 use crate::cow_map::Map;
 use crate::lots::LotId;
@@ -86,6 +86,10 @@ pub struct Binding {
 }
 
 impl Binding {
+    pub(crate) fn check(&self) -> Result<(), String> {
+        is_name(&self.client).then_some(()).ok_or_else(|| "the client's name is not valid".to_owned())
+    }
+
     pub(crate) fn audit(&self) -> (&'static str, String) {
         (if self.terms.is_some() { "balance_bind" } else { "balance_unbind" }, self.client.to_string())
     }

@@ -157,12 +157,8 @@ fn access(act: &AccessCommand) -> CheckResult {
             ensure(is_name(client) && amount.0 > 0, || "a credit needs a client and an amount".to_owned())
         }
         AccessCommand::Books(command) => command.check(),
-        AccessCommand::Bind(binding) => {
-            ensure(is_name(&binding.client), || "the client's name is not valid".to_owned())
-        }
-        AccessCommand::Repair(repair) => {
-            ensure(repair.is_sound(), || "a correction needs an amount and a note".to_owned())
-        }
+        AccessCommand::Bind(binding) => binding.check(),
+        AccessCommand::Repair(repair) => repair.check(),
         AccessCommand::Ticket(command) => ensure(command.is_sound(), || "the invitation is not valid".to_owned()),
         AccessCommand::Renew { ttl_ms, .. } => range("ttl_ms", ttl_ms.unwrap_or(1), 1, TOKEN_TTL_MAX_MS),
         AccessCommand::SetKafka(rights) => accounts(&rights.accounts),

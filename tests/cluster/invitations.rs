@@ -127,7 +127,12 @@ async fn one_line_gives_a_worker_and_a_login_that_outlive_the_inviting_node_unti
     let job = ["--patience", "60", "job", "run", "--type", "sha256", "--payload", "hello"];
     assert!(said(&mut ben.client(&job), 0).contains("2cf24dba"));
 
-    run(&mut cluster.local(1, &["uninvite", "ben"]));
+    let file: Value = serde_json::from_slice(&fs::read(ben.home.path().join("data/worker.json")).unwrap()).unwrap();
+    let worker = file["worker_id"].as_str().unwrap();
+    run(&mut cluster.local(1, &["worker", "trust", worker]));
+    assert!(run(&mut cluster.local(1, &["--json", "worker", "trust"])).contains(worker));
+    assert!(said(&mut cluster.local(1, &["uninvite", "ben"]), 0).contains(worker));
+    assert!(!run(&mut cluster.local(1, &["--json", "worker", "trust"])).contains(worker));
     let is_out = async || run(&mut ben.owner(&["status"])).contains("the cluster is closed").then_some(());
     until(secs(60), "the worker is dismissed", is_out).await;
     assert_refused(&mut ben.client(&job), 4, "token_revoked");

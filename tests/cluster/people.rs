@@ -1,4 +1,5 @@
-//! One name has one budget, one command removes it, and its books can be repaired after a restore.
+//! One name has one budget, one command removes it, and its books can be repaired after a restore. Its workers follow
+//! their cluster.
 
 use std::process::Command;
 
@@ -83,6 +84,7 @@ async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() 
     let login = cluster.client.post(0, "/access/login", "late", &json!({"secret": secret, "key": secret})).await;
     assert_eq!(login.unwrap().code(), "invitation_revoked");
     cluster.expect("invite ben", 0, "has had jobs");
+    cluster.expect("invite Ben", 0, "only in case or spaces");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,7 +126,9 @@ async fn after_a_restore_each_lost_month_says_so_and_lost_earnings_can_be_paid()
     cluster.expect(&format!("payout record {worker} 999EUR"), 4, "999.00 EUR is more than the 19.73 EUR");
     cluster.expect(&format!("payout record {worker} 19.73EUR"), 0, "1973");
     cluster.expect("payout corrections", 0, "lost");
-    cluster.expect("payout list", 0, "payout end-warning");
+    for line in ["payout list", "balance list", "balance show ben"] {
+        cluster.expect(line, 0, "payout end-warning");
+    }
     cluster.expect("payout end-warning", 0, "");
     assert!(!cluster.expect("payout list", 0, "1973").contains("warning"));
 
@@ -133,4 +137,22 @@ async fn after_a_restore_each_lost_month_says_so_and_lost_earnings_can_be_paid()
     for month in [first, first.next(), first.next().next()] {
         cluster.expect(&format!("balance statement ben --month {month}"), 0, "this month may lack entries");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_worker_learns_of_added_servers_before_its_only_one_fails() {
+    let mut cluster = Cluster::start_with_spares(1, 2, 1).await;
+    for node in [1, 2] {
+        cluster.join(node, &cluster.invite(0, &[]));
+    }
+    cluster.voters(0, &[0, 1, 2]).await;
+    let learned = cluster.workers[0].dir.join("data/coordinators.json");
+    let knows_all = async || {
+        let text = std::fs::read_to_string(&learned).ok()?;
+        cluster.nodes.iter().all(|node| text.contains(&node.id)).then_some(())
+    };
+    until(secs(30), "the worker knows all members before it registers again", knows_all).await;
+    cluster.kill(0);
+    let ticket = cluster.client.submit(1, &cluster.client.mark(0.02)).await;
+    assert_eq!(cluster.client.ended(1, &ticket.id, secs(60)).await["state"], "completed");
 }

@@ -9,6 +9,7 @@ mod balances;
 mod budgets;
 mod fields;
 mod invitations;
+mod lost_times;
 mod payouts;
 mod removal;
 mod repairs;

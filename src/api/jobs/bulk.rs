@@ -138,9 +138,15 @@ async fn run(api: Api, request: Request, change: Change) -> Result<Response, Pro
     if let Some(payer) = Payer::of(&api, &caller).filter(|_| change == Change::Retry) {
         let check =
             |state: &State| jobs.iter().filter_map(|id| state.job(*id)).try_for_each(|job| payer.check_retry(job));
-        api.client()
-            .read(check)
-            .map_err(|refused| Problem::from(refused).hint("Nothing was changed. Use a token with the right spend."))?;
+        api.client().read(check).map_err(|refused| {
+            let hint = match refused.field {
+                "prepaid" => {
+                    "Nothing was changed. Retry the prepaid jobs by their ids, and submit the others as new jobs."
+                }
+                _ => "Nothing was changed. Use a token with the right spend.",
+            };
+            Problem::from(refused).hint(hint)
+        })?;
     }
     if caller.has(Right::Operate) {
         let target = format!("{} jobs {}", jobs.len(), filter.join(" "));

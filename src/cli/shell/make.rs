@@ -1,11 +1,10 @@
 //! What `ciro-sh` must do as the shell of GNU make, because make does not know it as one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
 use super::report;
-use super::variables::Environment;
 use super::words::{self, Token, is_unquoted};
 
 /// Make sets these for every recipe.
@@ -51,7 +50,7 @@ impl Make {
     }
 
     /// The variables that its Makefile exports, or that its command line sets.
-    pub fn exported(&self, environment: &Environment) -> Vec<String> {
+    pub fn exported(&self, environment: &BTreeMap<String, String>) -> Vec<String> {
         let is_added =
             |(name, value): &(&String, &String)| !self.environment.contains(format!("{name}={value}").as_bytes());
         let names = environment.iter().filter(is_added).map(|(name, _)| name);

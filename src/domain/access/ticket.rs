@@ -6,6 +6,7 @@
 //! * A ticket is kept as long as what it gave, so that one command can take everything back.
 //! * Tickets belong to feature level [`OFFERS`](crate::feature_level::OFFERS).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -93,6 +94,11 @@ impl TicketCommand {
 }
 
 impl Ticket {
+    /// The worker that has used the ticket.
+    pub fn worker(&self) -> Option<WorkerId> {
+        if let Some(Holder::Worker(worker)) = self.holder { Some(worker) } else { None }
+    }
+
     /// `None` while the ticket can be used.
     pub fn refusal(&self, now: Timestamp) -> Option<TicketRefusal> {
         if self.revoked_at.is_some() {
@@ -112,6 +118,15 @@ impl Access {
 
     pub fn tickets(&self) -> impl Iterator<Item = &Arc<Ticket>> {
         self.tickets.iter().map(|(_, ticket)| ticket)
+    }
+
+    /// The workers that have used only tickets that were revoked since.
+    pub fn removed_workers(&self) -> BTreeSet<WorkerId> {
+        let holders = |is_revoked: bool| {
+            let tickets = self.tickets().filter(|ticket| ticket.revoked_at.is_some() == is_revoked);
+            BTreeSet::from_iter(tickets.filter_map(|ticket| ticket.worker()))
+        };
+        &holders(true) - &holders(false)
     }
 
     /// The ticket if `shown_by` can use it now, or `None` if it has used it and still has what it gave.

@@ -264,7 +264,9 @@ impl Applier<'_> {
         if self.state.access.policy.closed {
             return Ok(false);
         }
-        let present = self.state.workers().filter(|worker| !is_banned(worker, now));
+        let follows_removals = self.state.follows(Rule::RemovedStayOut);
+        let removed = if follows_removals { self.state.access.removed_workers() } else { Default::default() };
+        let present = self.state.workers().filter(|worker| !is_banned(worker, now) && !removed.contains(&worker.id));
         let present: Vec<WorkerId> =
             present.filter(|worker| !worker.draining || self.state.level < MARKET).map(|worker| worker.id).collect();
         present.into_iter().try_for_each(|worker| self.admit(worker).map(drop))?;

@@ -53,11 +53,12 @@ pub struct Correction {
 }
 
 impl Repair {
-    pub(crate) fn is_sound(&self) -> bool {
-        match self {
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let is_valid = match self {
             Self::Correct(it) => it.amount != 0 && !it.note.is_empty() && is_note(&it.note),
             Self::EndWarning => true,
-        }
+        };
+        is_valid.then_some(()).ok_or_else(|| "a correction needs an amount and a note".to_owned())
     }
 
     pub(crate) fn audit(&self) -> (&'static str, String) {

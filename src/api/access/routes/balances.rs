@@ -14,6 +14,7 @@ use warp::reply::Response;
 
 use super::BODY_MAX;
 use super::fields::{name, note, positive_amount};
+use super::lost_times::warning_of_balances;
 use crate::access::Need;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
@@ -74,7 +75,9 @@ pub(super) struct BalanceBody {
     excess: String,
     /// Whether the balance pays for the jobs of all the client's tokens.
     bound: bool,
-    /// Set if the balance does not limit the client. Lists leave it null.
+    /// If it is bound: the highest price of jobs that name none.
+    max_price: Option<String>,
+    /// Set if the balance does not limit the client, or after a restore. Lists leave it null.
     warning: Option<String>,
     /// Where to deposit. Null if the balance is only a budget.
     vault: Option<BalanceVault>,
@@ -185,6 +188,7 @@ impl BalanceBody {
             missing,
             excess: state.excess(id).to_string(),
             bound: state.binding(id).is_some(),
+            max_price: state.binding(id).and_then(|terms| terms.max_price).map(|price| price.to_string()),
             warning: None,
             vault: BalanceVault::of(state.vault(), id),
         }
@@ -226,7 +230,9 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 
 pub(super) fn answer(api: &Api, client: &str) -> Result<Response, Problem> {
     let view = api.client().view();
-    respond::json(&BalanceBody { warning: warning_of_tokens(&view, client), ..BalanceBody::of(&view, client) })
+    let warnings = Vec::from_iter(warning_of_tokens(&view, client).into_iter().chain(warning_of_balances(&view)));
+    let warning = Some(warnings.join(". Also, ")).filter(|text| !text.is_empty());
+    respond::json(&BalanceBody { warning, ..BalanceBody::of(&view, client) })
 }
 
 async fn list(api: Api, request: Request) -> Result<Response, Problem> {
@@ -234,7 +240,7 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     let seen = view.balances().filter(|(client, _)| may_see(&request, client));
     let mut balances: Vec<_> = seen.map(|(client, _)| BalanceBody::of(&view, client)).collect();
     balances.sort_by(|a, b| a.client.cmp(&b.client));
-    respond::json(&BalanceList { balances })
+    Ok(respond::with_warning(respond::json(&BalanceList { balances })?, warning_of_balances(&view)))
 }
 
 async fn credit(api: Api, request: Request) -> Result<Response, Problem> {

@@ -7,7 +7,7 @@ use ciro_domain::access::{
     AccessCommand, ClientSecret, Grant, Holder, Invitation, NodeAddresses, Ticket, TicketCommand, TicketRefusal,
     WorkerInvitation,
 };
-use ciro_domain::{Command, Timestamp};
+use ciro_domain::{Command, State, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::http::StatusCode;
@@ -176,6 +176,11 @@ fn body(ticket: &Ticket, now: Timestamp) -> TicketBody {
 async fn create(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: InvitationRequest = decode::json(&request.body)?;
     let name = name("name", &wish.name)?;
+    if [".", ".."].contains(&&*name) {
+        return Err(Problem::new(Code::InvalidField, "this name cannot be part of a URL, so it could not be removed")
+            .field("name"));
+    }
+    let similar = api.client().read(|state| warning_of_similar_name(state, &name));
     let budget = budget(&api, &wish).await?;
     let ttl_ms = wish.ttl_secs.map_or(Ok(TTL_SECS), |ttl| within("ttl_secs", ttl, 1, TTL_MAX_SECS))? * 1_000;
     let worker = (wish.only != Some(Role::Client)).then(|| WorkerInvitation(rand::random()));
@@ -196,7 +201,17 @@ async fn create(api: Api, request: Request) -> Result<Response, Problem> {
         multiaddrs: invitation.nodes.iter().flat_map(NodeAddresses::multiaddrs).collect(),
         closed: api.client().read(|state| state.access().is_closed() && state.requires_tokens()),
     };
-    Ok(budgets::with_warning(&api, &wish.name, respond::with_status(StatusCode::CREATED, &created)?))
+    let response = respond::with_warning(respond::with_status(StatusCode::CREATED, &created)?, similar);
+    Ok(budgets::with_warning(&api, &wish.name, response))
+}
+
+fn warning_of_similar_name(state: &State, name: &str) -> Option<&'static str> {
+    let clients = state.access().tokens().map(|token| &*token.client);
+    let mut names = clients.chain(state.access().tickets().map(|ticket| &*ticket.name));
+    let plain = name.trim().to_lowercase();
+    names.any(|other| other != name && other.trim().to_lowercase() == plain).then_some(
+        "another name differs from this one only in case or spaces. They are two people, each with its own budget",
+    )
 }
 
 async fn budget(api: &Api, wish: &InvitationRequest) -> Result<Option<Budget>, Problem> {
@@ -227,9 +242,8 @@ async fn login(api: Api, request: Request) -> Result<Response, Problem> {
     }
     api.client().wait_linearizable(api.limits().read_deadline).await?;
     let now = api.client().log_now();
-    let is_new = |state: &ciro_domain::State| {
-        state.access().usable_ticket(ticket, Holder::Token(token.id), now).map(|open| open.is_some())
-    };
+    let is_new =
+        |state: &State| state.access().usable_ticket(ticket, Holder::Token(token.id), now).map(|open| open.is_some());
     if api.client().read(is_new)? {
         write(&api, TicketCommand::Exchange { ticket, token: token.id, digest: token.digest() }).await?;
     }

@@ -13,7 +13,7 @@ use warp::reply::Response;
 use super::BODY_MAX;
 use super::balances::{IDEMPOTENCY_KEY, write};
 use super::fields::{books_since, month, note, positive_amount};
-use super::repairs::warning_of_payouts;
+use super::lost_times::warning_of_payouts;
 use crate::access::Need;
 use crate::csv::{self, Cell, Table};
 use crate::currency_body::CurrencyBody;

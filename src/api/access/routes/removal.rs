@@ -2,8 +2,10 @@
 //!
 //! The lines end first, so that none gives a token afterwards. An interrupted request can be repeated.
 
+use std::collections::BTreeSet;
+
 use ciro_domain::access::{AccessCommand, Right, TicketCommand, TokenId};
-use ciro_domain::{Command, State};
+use ciro_domain::{Command, State, WorkerId};
 use warp::reply::Response;
 
 use super::fields::name;
@@ -33,6 +35,33 @@ fn tokens_of(state: &State, client: &str) -> Vec<(TokenId, bool)> {
     tokens.map(|token| (token.id, token.rights.has(Right::Admin))).collect()
 }
 
+/// The workers of this name's lines, except those that another line has admitted since an earlier removal.
+fn workers_of(state: &State, name: &str) -> BTreeSet<WorkerId> {
+    let removed = state.access().removed_workers();
+    let own = state.access().tickets().filter(|ticket| *ticket.name == *name);
+    own.filter_map(|it| it.worker().filter(|worker| it.revoked_at.is_none() || removed.contains(worker))).collect()
+}
+
+/// `worker trust`, or closing the cluster, may have given a worker more than its line did.
+async fn dismiss(api: &Api, worker: WorkerId) -> Result<(), Problem> {
+    if api.client().read(|state| state.access().admitted().any(|it| *it == worker)) {
+        api.write(Command::Access(AccessCommand::DismissWorker { worker })).await?;
+    }
+    if api.client().read(|state| state.trust().trusted().any(|it| it == worker)) {
+        api.write(Command::Access(AccessCommand::DistrustWorker(worker))).await?;
+    }
+    Ok(())
+}
+
+fn unfinished(problem: Problem) -> Problem {
+    match problem.code {
+        Code::NeedsAdminToken => {
+            problem.hint("All else of this name is revoked. Create another administrator, and repeat this.")
+        }
+        _ => problem,
+    }
+}
+
 async fn remove(api: Api, request: Request) -> Result<Response, Problem> {
     let name = name("name", request.path("name"))?;
     let takes_admins = request.text("admins") == Some("true");
@@ -50,13 +79,16 @@ async fn remove(api: Api, request: Request) -> Result<Response, Problem> {
     if is_invited {
         api.write(Command::Access(AccessCommand::Ticket(TicketCommand::Revoke { name: name.clone() }))).await?;
     }
+    for worker in &workers_of(&view, &name) | &api.client().read(|state| workers_of(state, &name)) {
+        dismiss(&api, worker).await?;
+    }
     let own = request.caller.token.as_ref().map(|token| token.id);
     let mut tokens = api.client().read(|state| tokens_of(state, &name));
     tokens.retain(|(_, is_admin)| takes_admins || !is_admin);
     // The last administrator's token stays, and the caller needs its own until the end.
     tokens.sort_by_key(|(id, is_admin)| (*is_admin, Some(*id) == own));
     for (token, _) in tokens {
-        api.write(Command::Access(AccessCommand::Revoke { token, force: false })).await?;
+        api.write(Command::Access(AccessCommand::Revoke { token, force: false })).await.map_err(unfinished)?;
     }
     Ok(respond::empty())
 }

@@ -2,10 +2,9 @@
 
 use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, Right};
-use ciro_domain::books::Month;
 use ciro_domain::books::payouts::PaymentId;
-use ciro_domain::books::repairs::{Correction, LostTime, Repair};
-use ciro_domain::{Command, State, Timestamp};
+use ciro_domain::books::repairs::{Correction, Repair};
+use ciro_domain::{Command, Timestamp};
 use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -34,7 +33,7 @@ pub fn routes() -> Vec<Route> {
             .write()
             .problems(&[Code::AccessListFull]),
         Route::post(Need::AlwaysAdmin, "/payouts/end-warning", "End the payouts' warning of a restore", end_warning)
-            .answers_raw(204, "The lists of payouts have no warning until the next restore", vec![])
+            .answers_raw(204, "Balances and the lists of payouts have no warning until the next restore", vec![])
             .write(),
     ]
 }
@@ -73,26 +72,6 @@ impl CorrectionBody {
     fn of((at, it): &(Timestamp, Correction)) -> Self {
         Self { at: time(*at), payee: it.payee.to_string(), amount: it.amount.to_string(), note: it.note.to_string() }
     }
-}
-
-/// Such as `from 2027-01-31T02:00:00.000Z to 2027-02-20T09:00:00.000Z`. `None` if there are no times.
-fn in_words(times: impl Iterator<Item = LostTime>) -> Option<String> {
-    let end = |lost: LostTime| lost.until.map_or_else(|| "the restore".to_owned(), time);
-    let words = Vec::from_iter(times.map(|lost| format!("from {} to {}", time(lost.from), end(lost))));
-    (!words.is_empty()).then(|| words.join(", and "))
-}
-
-pub(super) fn warning_of_month(state: &State, month: Month) -> Option<String> {
-    let lost = in_words(state.books().lost_times().into_iter().filter(|lost| lost.touches(month)))?;
-    Some(format!("the cluster was restored from a backup, so this month may lack entries and spending {lost}"))
-}
-
-pub(super) fn warning_of_payouts(state: &State) -> Option<String> {
-    let lost = in_words(state.books().lost_times().into_iter().filter(|lost| !lost.is_checked))?;
-    Some(format!(
-        "the cluster was restored from a backup. Payments and earnings {lost} are missing: compare with your own \
-         records before you pay. `payout correct` adds earnings, and `payout end-warning` ends this warning"
-    ))
 }
 
 async fn list(api: Api, _: Request) -> Result<Response, Problem> {

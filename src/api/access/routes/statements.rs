@@ -113,7 +113,7 @@ impl Statement {
             spent: sheet.spent,
             closing: sheet.closing(),
             entries: sheet.entries.iter().map(StatementEntry::of).collect(),
-            warning: super::repairs::warning_of_month(state, month),
+            warning: super::lost_times::warning_of_month(state, month),
         })
     }
 

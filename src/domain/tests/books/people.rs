@@ -103,6 +103,26 @@ fn an_invited_person_gets_credit_before_the_first_login_and_stays_bound_without_
 }
 
 #[test]
+fn closing_a_cluster_does_not_admit_the_worker_of_a_removed_person_from_level_7_on() {
+    for (mut world, is_admitted) in [(super::world(), true), (world(), false)] {
+        let (id, worker) = (Digest([1; 32]), crate::tests::fixture::worker(1));
+        for command in [
+            AccessCommand::Ticket(TicketCommand::Issue {
+                name: "ben".into(),
+                ttl_ms: 9,
+                tickets: vec![(id, Grant::Worker)],
+            }),
+            AccessCommand::RedeemWorker { id, worker },
+            AccessCommand::Ticket(TicketCommand::Revoke { name: "ben".into() }),
+            AccessCommand::CloseAdmission,
+        ] {
+            apply(&mut world.state, Command::Access(command)).unwrap();
+        }
+        assert_eq!(world.state.access().admits(worker), is_admitted);
+    }
+}
+
+#[test]
 fn a_balance_ends_at_the_amount_that_was_set_from_level_7_on() {
     for (world, left) in [(super::world(), 670), (world(), 70)] {
         let mut world = set_during_jobs(world);
