@@ -170,7 +170,15 @@ def seconds_of(duration: object) -> object:
     text = duration.strip()
     if re.fullmatch("[0-9]+", text):
         return int(text)
-    units = {"ms": Fraction(1, 1000), "sec": 1, "s": 1, "min": 60, "m": 60, "h": 3600, "d": 86400}
+    units: dict[str, Fraction | int] = {
+        "ms": Fraction(1, 1000),
+        "sec": 1,
+        "s": 1,
+        "min": 60,
+        "m": 60,
+        "h": 3600,
+        "d": 86400,
+    }
     part = rf"([0-9]+\.?[0-9]*|\.[0-9]+)\s*({'|'.join(units)})\s*"
     seconds = sum(Fraction(number) * units[unit] for number, unit in re.findall(part, text))
     if not re.fullmatch(f"(?:{part})+", text) or seconds != int(seconds):
