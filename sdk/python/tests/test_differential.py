@@ -16,8 +16,8 @@ import pytest
 from test_projects import wheel
 
 from ciro import CiroError, JobFailed, RemoteError, VerificationError
-from ciro._functions import answers
-from ciro._functions.pickling import Pickling
+from ciro._functions.capture.pickling import Pickling
+from ciro._functions.results import answers
 
 TABLE = Path(__file__).with_name("programs") / "differential/table.py"
 # The command that starts a Python for Windows.

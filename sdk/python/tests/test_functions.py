@@ -21,7 +21,8 @@ from conftest import PYTHON_IMAGE as IMAGE
 from conftest import ROOT, running, until
 
 from ciro import AsyncClient, CiroError, Client, JobFailed, RemoteError, VerificationError
-from ciro._functions import answers, packages
+from ciro._functions.packages import bundle
+from ciro._functions.results import answers
 
 
 @dataclasses.dataclass
@@ -221,9 +222,9 @@ def test_dependencies_are_those_of_the_workers_platform_and_need_wheels(tmp_path
         wheel.writestr("app-1.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
         wheel.writestr("app-1.dist-info/RECORD", "")
     Path("for_arm-1.tar.gz").touch()
-    assert packages.prepare(["app"], "x86_64")
+    assert bundle.prepare(["app"], "x86_64")
     with pytest.raises(CiroError, match=r"(?s)for-arm.*pip wheel.*image="):
-        packages.prepare(["app"], "aarch64")
+        bundle.prepare(["app"], "aarch64")
 
 
 def test_a_map_outlives_its_leader_and_a_worker_and_stays_within_its_budget(tmp_path, monkeypatch, cli):

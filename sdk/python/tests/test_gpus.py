@@ -12,7 +12,7 @@ from conftest import until
 from test_projects import install_here, publish, server  # noqa: F401
 
 from ciro import CiroError
-from ciro._functions import packages
+from ciro._functions.packages import bundle
 
 pytestmark = pytest.mark.usefixtures("server")
 
@@ -67,7 +67,7 @@ def test_a_client_with_the_cpu_build_sends_cuda_to_the_worker_whose_driver_fits(
 
 def test_a_pinned_variant_wins_and_a_cpu_build_is_never_sent_in_silence(caplog):
     def sent(package):
-        return packages.prepare([package], "x86_64", needs_gpu=True).torch
+        return bundle.prepare([package], "x86_64", needs_gpu=True).torch
 
     install_here(publish_torch("public", "2+cpu", None))
     publish_torch("public", "1+cpu", None)

@@ -17,11 +17,11 @@ from .._map import ids_of_map
 from .._results import AsyncResult
 from .._tasks import in_order
 from .._transport import log
-from . import answers
-from .advice import advice_on
+from .capture.pickling import Sent
 from .options import FunctionOptions, is_compared
-from .pickling import Sent
-from .remote_errors import printable
+from .results import answers
+from .results.advice import advice_on
+from .results.remote_errors import printable
 
 R = TypeVar("R")
 

@@ -31,10 +31,10 @@ from .._blocking import Client
 from .._errors import CiroError
 from .._jobs import AsyncJobs
 from .calls import AsyncCalls, Group
-from .large import Large
+from .capture.large import Large
+from .capture.pickling import Pickling, plain_state_of
 from .launcher import Work, new_key
 from .options import FunctionOptions, check, may_share_process
-from .pickling import Pickling, plain_state_of
 
 P = ParamSpec("P")
 T = TypeVar("T")

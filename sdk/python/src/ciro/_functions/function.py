@@ -15,9 +15,9 @@ from .._errors import Unreachable
 from .._jobs import AsyncJobs
 from .._map import name_jobs
 from .calls import AsyncCall, AsyncCalls
+from .capture.pickling import Pickling, defining_modules
 from .launcher import Launcher, Work, new_key
 from .options import FunctionOptions, check, group_size
-from .pickling import Pickling, defining_modules
 
 P = ParamSpec("P")
 R = TypeVar("R")

@@ -22,15 +22,17 @@ from .._submission import JobOptions, common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
-from . import gpus, installed, module_state, modules, packages, written
+from .capture import module_state, modules
+from .capture.large import Large
+from .capture.pickling import Sent, defining_modules
 from .known_uploads import KnownUploads, stamp_of_files
-from .large import Large
 from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within, saves
-from .pickling import Sent, defining_modules
+from .packages import bundle, gpus, installed
+from .results import written
 
-_IMAGE = f"docker.io/library/python:{packages.VERSION}-slim"
+_IMAGE = f"docker.io/library/python:{bundle.VERSION}-slim"
 # The job type of workers that run functions without a container.
-_COMMAND = "python" + packages.VERSION.replace(".", "_")
+_COMMAND = "python" + bundle.VERSION.replace(".", "_")
 _PIN = f'Add image="{_IMAGE}@sha256:DIGEST". After "docker pull {_IMAGE}", the line "Digest:" shows it.'
 _TIMEOUT_SECS = 3600
 # The part of a job's timeout that is left for its start and its result, and the least and the most seconds of that.
@@ -149,7 +151,7 @@ class Launcher:
         self._offered = None
         raise CiroError(
             "no_workers",
-            f"no worker runs images or Python {packages.VERSION}; their job types are: {', '.join(offered) or 'none'}",
+            f"no worker runs images or Python {bundle.VERSION}; their job types are: {', '.join(offered) or 'none'}",
             f"A worker must allow the image {_IMAGE}, or join with --run-here and have this version of Python. "
             'With type="container", the calls wait for one.',
         )
@@ -199,19 +201,19 @@ class Launcher:
         if await self._has_level(gpus.LEVEL):
             fields["resources"] = {**needed, **own}
 
-    def _prepare(self, work: Work, machine: str) -> packages.Packages:
+    def _prepare(self, work: Work, machine: str) -> bundle.Packages:
         """Adds the packages that values need, such as pyarrow for a DataFrame, and names other missing ones. Blocks."""
         wanted = packages_of(work.options)
         if work.all_modules is not None and not work.options.keys() & {"image", "packages"} and not wanted:
             work.all_modules.update(work.sent.modules, work.sent.modules_of_own)
             wanted = [*sorted(set(installed.providers(work.all_modules).values()))]
         needs_gpu = gpus.needs_gpu(work.options)
-        prepared = packages.prepare(wanted, machine, needs_gpu)
+        prepared = bundle.prepare(wanted, machine, needs_gpu)
         if "image" in work.options:
             return prepared
         lacking = {it for it in work.sent.modules if it.partition(".")[0] not in prepared.modules}
         if wanted and (needed := installed.providers(lacking & work.sent.modules_of_values)):
-            prepared = packages.prepare([*wanted, *sorted(set(needed.values()))], machine, needs_gpu)
+            prepared = bundle.prepare([*wanted, *sorted(set(needed.values()))], machine, needs_gpu)
         for module, name in installed.providers(lacking).items():
             if module not in prepared.modules and module not in self._told:
                 self._told.add(module)
@@ -249,7 +251,7 @@ def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
         needs = job.get("requirements") or {}
         job["requirements"] = {**needs, "workers": {**needs.get("workers", {}), "trusted": True}}
     if kind != _COMMAND:
-        args = [f"/work/{packages.NAME}/ciro_runner.py", "/work", "/work/outputs"]
+        args = [f"/work/{bundle.NAME}/ciro_runner.py", "/work", "/work/outputs"]
         # The order of a set must be the same on every worker, or a check would reject honest results.
         job = {"image": _IMAGE, "entrypoint": "python3", **job, "args": args, "outputs": True}
         job["env"] = {"PYTHONHASHSEED": "0", **env}
@@ -258,7 +260,7 @@ def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
         job["secrets"] = {"FUNCTION_SECRETS": json.dumps(dict(secrets))}
     machine = f"on {_platform(options, kind)}" if packages_of(options) else ""
     return cast(JobOptions, {"name": work.name, **job}), {
-        "needs": f"Python {packages.VERSION} {machine}",
+        "needs": f"Python {bundle.VERSION} {machine}",
         "env": {name: str(value) for name, value in env.items()},
         "secrets": sorted(secrets),
         "pickles": bool(options.get("pickle_results")),

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Literal, TypedDict
 
 from .._submission import CommonOptions, JobId, WorkerRequirements
-from . import written
+from .results import written
 
 # A map makes about so many jobs, unless one would get more than so many calls.
 _JOBS = 64

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from uv import find_uv_bin
 
-from .._transport import log
+from ..._transport import log
 
 _UV_VARIABLES = (
     "UV_INDEX",

@@ -9,7 +9,7 @@ import re
 import sys
 from pathlib import Path
 
-from .._transport import log
+from ..._transport import log
 from . import installed
 from .indexes import Uv, UvFailed
 from .requirements import Requirements

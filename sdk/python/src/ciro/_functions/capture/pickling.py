@@ -21,7 +21,7 @@ from typing import Any
 
 import cloudpickle
 
-from .._transport import log
+from ..._transport import log
 from . import stand_ins
 from .large import Large, large_of
 

@@ -12,10 +12,10 @@ import tarfile
 from pathlib import Path
 from typing import IO, Any
 
-from .._errors import VerificationError
+from ..._errors import VerificationError
+from ..capture.pickling import Sent
 from . import remote_errors, written
 from .decoding import Decoder
-from .pickling import Sent
 from .remote_errors import printable
 
 # Parsed JSON takes many times the memory of its text.

@@ -18,10 +18,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
-from .._transport import log
-from .._tree import Tree, is_excluded, is_ignored_by_git
-from .._uploads import seekable
-from . import installed
+from ..._transport import log
+from ..._tree import Tree, is_excluded, is_ignored_by_git
+from ..._uploads import seekable
+from ..packages import installed
 from .pickling import Sent, defining_modules
 
 _NEVER = sys.stdlib_module_names | {"", "__main__", "ciro", "cloudpickle"}

@@ -4,9 +4,9 @@ import re
 from pathlib import Path
 from typing import TypedDict
 
-from .._errors import CiroError
-from .._transport import log
-from .options import FunctionOptions
+from ..._errors import CiroError
+from ..._transport import log
+from ..options import FunctionOptions
 
 # The first feature level at which a job can require a CUDA version.
 LEVEL = 6

@@ -21,9 +21,9 @@ from typing import Any, NamedTuple
 
 import cloudpickle
 
-from .._errors import CiroError
-from .._tree import Tree
-from .._uploads import digest_of
+from ..._errors import CiroError
+from ..._tree import Tree
+from ..._uploads import digest_of
 from . import gpus, installed
 from .indexes import Uv, UvFailed
 from .requirements import Requirements
@@ -32,7 +32,7 @@ from .resolver import Resolver
 NAME = ".ciro-packages"
 VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 _CACHE_FORMAT = 3
-_ON_WORKER = Path(__file__).with_name("on_worker")
+_ON_WORKER = Path(__file__).parents[1] / "on_worker"
 # The start of a script that names the client's Python. A long path needs the second form.
 _SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
 

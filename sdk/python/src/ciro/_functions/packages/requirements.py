@@ -10,9 +10,9 @@ import urllib.parse
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from .._errors import CiroError
-from .._transport import log
-from .._uploads import digest_of
+from ..._errors import CiroError
+from ..._transport import log
+from ..._uploads import digest_of
 from . import installed
 from .indexes import Uv, UvFailed, stamp_of
 

@@ -23,9 +23,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Any
 
-from .._errors import VerificationError
+from ..._errors import VerificationError
+from ..capture.pickling import Sent
 from . import own_classes
-from .pickling import Sent
 from .remote_errors import printable
 
 _FILES_MAX = 10_000

@@ -16,9 +16,9 @@ import types
 from collections.abc import Iterator
 from typing import Any
 
-from .._errors import CiroError, RemoteError
+from ..._errors import CiroError, RemoteError
+from ..capture.pickling import Sent
 from .advice import advice_on
-from .pickling import Sent
 
 # The ends of calls that are no exceptions.
 _CODES = {f"ciro.{code}": code for code in ("crash", "timeout", "python_version")}
