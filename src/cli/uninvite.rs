@@ -8,8 +8,23 @@ use super::Remote;
 use super::client::{Call, Client, fresh, segment};
 use super::error::{Failure, Kind};
 use super::output::{self, cell, say};
+use super::pages::pages;
 
 const COLUMNS: &[(&str, &str)] = &[("revoked token", "id"), ("name", "name"), ("rights", "rights")];
+
+/// The actions of the audit that let somebody in, or let them stay.
+const GRANTS: &[&str] = &[
+    "token_create",
+    "token_rotate",
+    "token_renew",
+    "invitation_create",
+    "worker_invite",
+    "worker_invite_trusted",
+    "worker_admit",
+    "worker_trust",
+    "member_invite",
+    "member_add",
+];
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -25,6 +40,7 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     // The caller's own token may be among those that end.
     let is_open = client.call(&Call::get("/admission")).await?.body["closed"] == false;
     let (own, others): (Vec<_>, Vec<_>) = unrevoked(&client).await?.into_iter().partition(|it| it["client"] == name);
+    let grants = grants_of(&client, name).await?;
     let lines = client.call(&fresh("/invitations")).await?.body["invitations"].as_array().cloned().unwrap_or_default();
     let takes_admins = confirm_admins(&own, args.yes)?;
     let call = Call::delete(format!("/invitations/{}", segment(name)));
@@ -40,12 +56,17 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
          continue: `job cancel --client` ends them."
     ));
     say_workers(&lines, name);
+    for grant in &grants {
+        let (action, target) = (cell(&grant["action"]), cell(&grant["target"]));
+        say(&format!("warning: {name} has run {action} for {target} as an administrator. Check whether it must end"));
+    }
     let is_alike =
         |other: &Value| other.as_str().is_some_and(|it| it.trim().to_lowercase() == name.trim().to_lowercase());
     for token in others.iter().filter(|token| is_alike(&token["name"]) || is_alike(&token["client"])) {
         let (id, of) = (cell(&token["id"]), token["client"].to_string());
         say(&format!(
-            "warning: the token {id} has this or a like name, but belongs to the client {of}. End it with `token revoke {id}`"
+            "warning: the token {id} has this or a like name, but belongs to the client {of}. If that is the same \
+             person, run `token revoke {id}`"
         ));
     }
     if is_open {
@@ -69,15 +90,33 @@ fn say_workers(lines: &[Value], name: &str) {
     }
 }
 
+/// The entries of the audit in which one of the client's tokens, also a revoked one, has given access.
+async fn grants_of(client: &Client, name: &str) -> Result<Vec<Value>, Failure> {
+    let own = Vec::from_iter(tokens(client).await?.into_iter().filter(|it| it["client"] == name && is_admin(it)));
+    if own.is_empty() {
+        return Ok(vec![]);
+    }
+    let is_grant = |entry: &Value| GRANTS.iter().any(|it| entry["action"] == *it) && entry["outcome"] == "done";
+    let mut entries = pages(client, &fresh("/audit"), "entries", usize::MAX).await?.items;
+    entries.retain(|entry| is_grant(entry) && own.iter().any(|token| token["id"] == entry["caller"]));
+    Ok(entries)
+}
+
+async fn tokens(client: &Client) -> Result<Vec<Value>, Failure> {
+    Ok(client.call(&fresh("/tokens")).await?.body["tokens"].as_array().cloned().unwrap_or_default())
+}
+
 async fn unrevoked(client: &Client) -> Result<Vec<Value>, Failure> {
-    let tokens = client.call(&fresh("/tokens")).await?.body["tokens"].as_array().cloned().unwrap_or_default();
-    Ok(tokens.into_iter().filter(|token| token["state"] != "revoked").collect())
+    Ok(tokens(client).await?.into_iter().filter(|token| token["state"] != "revoked").collect())
+}
+
+fn is_admin(token: &Value) -> bool {
+    token["rights"].as_array().is_some_and(|rights| rights.contains(&"admin".into()))
 }
 
 /// Returns whether the tokens include an administrator's.
 fn confirm_admins(tokens: &[Value], is_confirmed: bool) -> Result<bool, Failure> {
-    let is_admin = |token: &&Value| token["rights"].as_array().is_some_and(|rights| rights.contains(&"admin".into()));
-    let admins = Vec::from_iter(tokens.iter().filter(is_admin).map(|token| cell(&token["id"])));
+    let admins = Vec::from_iter(tokens.iter().filter(|token| is_admin(token)).map(|token| cell(&token["id"])));
     if admins.is_empty() || is_confirmed {
         return Ok(!admins.is_empty());
     }

@@ -73,10 +73,12 @@ async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() 
     assert_eq!(cluster.read("/balance/statement?client=ben").await["spent"], "100");
     assert_eq!(cluster.read("/payouts").await["payees"][0]["owed"], "100");
 
-    cluster.create_token(0, "ben", "admin");
+    let mut as_ben = cluster.remote(0, &["token", "create", "--name", "spare", "--can", "submit"]);
+    as_ben.env("CIRO_TOKEN", cluster.create_token(0, "ben", "admin"));
+    said(as_ben, 0);
     cluster.expect("uninvite ben", 2, "--yes");
     assert_eq!(cluster.submit_with(&tokens[0], "before").await, 201);
-    assert_eq!(cluster.expect("uninvite ben --yes", 0, "admin").matches("submit\n").count(), 2);
+    assert_eq!(cluster.expect("uninvite ben --yes", 0, "spare as an administrator").matches("submit\n").count(), 2);
     for token in &tokens {
         assert_eq!(cluster.submit_with(token, "after").await, 401);
     }
