@@ -214,7 +214,7 @@ impl AttemptRunner {
         if loads {
             inputs::check_loadable(work.input_source.size())?;
         }
-        work.extras.shared_trees = self.executor.kept.trees_for(work).unwrap_or_default();
+        work.extras.shared_trees = self.executor.kept.trees_for(work).await.unwrap_or_default();
         self.shared_files.bring(work, &self.stored_files, &self.inputs).await?;
         self.stored_files.bring_extras(work).await?;
         self.stored_files.bring_checkpoint(work, &self.checkpoints.store.fetched).await?;

@@ -2,6 +2,9 @@
 //!
 //! A tree that a job uses stays. The others go when their room is needed, the least recently used first. A tree that
 //! a command has changed is built again, while running jobs keep the old one.
+//!
+//! Invariant: no command of another client has the tree of a kept process. So only its hard links need a check before
+//! each job, and not the thousands of files of its packages.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,6 +45,15 @@ fn is_unused(slot: &Slot) -> bool {
         && slot.try_lock().is_ok_and(|tree| tree.iter().all(|tree| Arc::strong_count(tree) == 1))
 }
 
+/// Names the jobs that may have the same trees as this one.
+fn users_like(work: &Attempt) -> String {
+    match (&work.extras.container, &work.extras.keep_warm) {
+        (Some(_), _) => "containers".to_owned(),
+        (None, None) => "commands".to_owned(),
+        (None, Some(warm)) => format!("kept commands of {}", warm.client),
+    }
+}
+
 impl SharedFiles {
     /// Removes the trees of an earlier process. Blocks.
     pub fn open(root: &Path, cache: BlobStore) -> io::Result<Self> {
@@ -68,7 +80,8 @@ impl SharedFiles {
         }
         groups.values_mut().for_each(|items| items.sort_by(|a, b| a.name.cmp(&b.name)));
         // All slots are taken first, so that no tree of this job makes room for another.
-        let slots: Vec<Slot> = groups.values().map(|items| self.slot(items, &sources)).collect();
+        let users = users_like(work);
+        let slots: Vec<Slot> = groups.values().map(|items| self.slot(items, &sources, &users)).collect();
         for ((name, items), slot) in groups.into_iter().zip(slots) {
             work.extras.shared_trees.push((name.to_owned(), self.tree(&slot, items, &sources).await?));
         }
@@ -80,7 +93,7 @@ impl SharedFiles {
     }
 
     /// The URIs are part of the key, because knowing a digest gives no right to another client's file.
-    fn slot(&self, items: &[Attachment], sources: &Sources<'_>) -> Slot {
+    fn slot(&self, items: &[Attachment], sources: &Sources<'_>, users: &str) -> Slot {
         let line = |item: &Attachment| {
             format!(
                 "{} {} {:?} {}\n",
@@ -90,7 +103,7 @@ impl SharedFiles {
                 item.top_and_rest().1
             )
         };
-        let key = Digest::of(items.iter().map(line).collect::<String>().as_bytes());
+        let key = Digest::of(format!("{users:?}\n{}", items.iter().map(line).collect::<String>()).as_bytes());
         let mut slots = self.slots.lock();
         let slot = slots.remove(&key).map(|(slot, _)| slot).unwrap_or_default();
         slots.insert(key, (Arc::clone(&slot), clock::instant()));

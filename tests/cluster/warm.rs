@@ -107,7 +107,9 @@ async fn the_owners_limit_on_disk_holds_for_all_jobs_of_a_process_together() {
     cluster.add_worker_with(&worker("[limits]\ndisk_mb = 8"));
     let jobs = Jobs(json!({}));
     jobs.output(&cluster, "head -c 5000000 /dev/zero >first").await;
-    let job = jobs.ended(&cluster, "head -c 5000000 /dev/zero >second; sleep 600").await;
+    let second = "head -c 5000000 /dev/zero >second; [ ! -e first ] || sleep 600; echo in a new process";
+    assert_eq!(jobs.output(&cluster, second).await, "in a new process");
+    let job = jobs.ended(&cluster, "head -c 9000000 /dev/zero >third; sleep 600").await;
     assert_eq!(job["error"]["code"], "output_too_large", "{job}");
-    assert_eq!(jobs.output(&cluster, "ls first second 2>/dev/null | wc -l").await, "0");
+    assert_eq!(jobs.output(&cluster, "ls first second third 2>/dev/null | wc -l").await, "0");
 }

@@ -21,6 +21,8 @@ use super::{Failure, remove_tree};
 pub struct SharedTree {
     directory: PathBuf,
     stamp: u64,
+    /// The hard links, with their stamps. A command can change these files through another tree.
+    links: Vec<(PathBuf, u64)>,
     /// Whether a command has had it. A container cannot change it.
     was_exposed: AtomicBool,
     /// The cache counts the linked files through their pins, and the unpacked ones through the reserved room.
@@ -36,7 +38,8 @@ impl SharedTree {
     /// Creates `directory`. The first item is the top one.
     pub fn build(directory: PathBuf, items: Vec<(Attachment, Pin)>, cache: &BlobStore) -> Result<Self, Failure> {
         ciro_base::files::make_directory(&directory).map_err(no_room)?;
-        let mut tree = Self { directory, stamp: 0, was_exposed: false.into(), pins: vec![], reserved: None };
+        let (links, pins) = (vec![], vec![]);
+        let mut tree = Self { directory, stamp: 0, links, was_exposed: false.into(), pins, reserved: None };
         for (item, pin) in items {
             if item.unpack {
                 tree.unpack(&item, pin, cache)?;
@@ -81,7 +84,8 @@ impl SharedTree {
                 linked => linked,
             });
         self.pins.push(pin);
-        linked.and_then(|()| allow_running(&to)).map_err(|error| match error.kind() {
+        let about = linked.and_then(|()| allow_running(&to)).and_then(|()| to.symlink_metadata());
+        about.map(|about| self.links.push((to, stamp_of(&about)))).map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists | ErrorKind::NotADirectory => {
                 Failure::permanent("input_refused", format!("{} occurs twice in the shared files", item.name))
             }
@@ -101,20 +105,21 @@ impl SharedTree {
     }
 
     pub fn is_unchanged(&self) -> bool {
-        if self.was_exposed.load(Ordering::Relaxed) || !self.pins.is_empty() {
-            // Another tree may have exposed the same linked file.
+        if self.was_exposed.load(Ordering::Relaxed) {
             return self.current_stamp().is_ok_and(|stamp| stamp == self.stamp);
         }
-        self.path().exists()
+        self.path().exists() && self.has_unchanged_links()
     }
 
-    /// The order of the entries does not matter. Their ctime would change with each new hard link.
+    pub fn has_unchanged_links(&self) -> bool {
+        self.links.iter().all(|(path, stamp)| path.symlink_metadata().is_ok_and(|about| stamp_of(&about) == *stamp))
+    }
+
+    /// The order of the entries does not matter.
     fn current_stamp(&self) -> io::Result<u64> {
         let mut sum = 0_u64;
         walk(&self.directory, |_, about| {
-            let mut hash = DefaultHasher::new();
-            (about.ino(), about.len(), about.mtime(), about.mtime_nsec()).hash(&mut hash);
-            sum = sum.wrapping_add(hash.finish());
+            sum = sum.wrapping_add(stamp_of(about));
             Ok(())
         })?;
         Ok(sum)
@@ -129,6 +134,13 @@ impl Drop for SharedTree {
             drop(ciro_base::tasks::Tasks::new().spawn_blocking(move || remove_tree(&directory)));
         }
     }
+}
+
+/// The ctime does not count, because each new hard link changes it.
+fn stamp_of(about: &Metadata) -> u64 {
+    let mut hash = DefaultHasher::new();
+    (about.ino(), about.len(), about.mtime(), about.mtime_nsec()).hash(&mut hash);
+    hash.finish()
 }
 
 /// Follows no links.

@@ -7,7 +7,8 @@
 //! * A process gets only jobs with the same [`identity`], and one at a time.
 //! * It is kept only after a whole answer. Every other end of a job ends the process.
 //! * Its files are read only after it has ended.
-//! * A job that a kept process has not begun goes to a new one, within the same attempt.
+//! * A job goes to a new process, within the same attempt, if a kept one has not begun it, or has exceeded a limit to
+//!   which earlier jobs may have added.
 
 mod frames;
 mod host;
@@ -17,6 +18,7 @@ mod pool;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
+use ciro_base::clock;
 use ciro_domain::Digest;
 use tokio::sync::oneshot;
 
@@ -27,7 +29,7 @@ use super::output::Sink;
 use super::process::{self, asked_to_stop};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Executor, Failure, Process};
-use crate::job_logs::AttemptLog;
+use crate::job_logs::{AttemptLog, Stream};
 use crate::running_attempts::Cause;
 
 /// A job's request to keep its process.
@@ -58,6 +60,11 @@ fn identity(work: &Attempt, warm: &KeepWarm, image: Option<&Image>) -> Digest {
     Digest::of(format!("{all:?}").as_bytes())
 }
 
+/// Whether the limit counts what all jobs of a process have used together.
+fn is_limit_of_process(failure: &Failure) -> bool {
+    matches!(failure.code, "out_of_memory" | "too_many_processes" | "disk_limit") || *failure == Failure::outgrew_disk()
+}
+
 impl Job<'_> {
     pub async fn run(&self, stop: oneshot::Receiver<Cause>) -> AttemptResult {
         self.try_to_run(pin!(asked_to_stop(stop))).await.unwrap_or_else(|ended| ended)
@@ -69,15 +76,32 @@ impl Job<'_> {
     ) -> Result<AttemptResult, AttemptResult> {
         let image = process::unless_stopped(self.image(), stopped.as_mut()).await?;
         let (pool, identity) = (&self.executor.kept, identity(self.work, self.warm, image.as_ref()));
-        let found = pool.take(identity, self.work.timeout).await;
+        let found = pool.take(identity, self.work).await;
         pool.make_room(self.work).await;
-        if let Some(mut kept) = found {
-            let (end, has_begun) = self.serve(&mut kept, stopped.as_mut()).await;
-            if has_begun || matches!(end, End::TimedOut | End::Stopped(_)) {
-                return Ok(self.finish(kept, end, identity).await);
+        let Some(mut kept) = found else { return self.run_in_new(image, identity, stopped).await };
+        let began = clock::instant();
+        let (end, has_begun) = self.serve(&mut kept, stopped.as_mut()).await;
+        if has_begun || matches!(end, End::TimedOut | End::Stopped(_)) {
+            match self.finish(kept, end, identity).await {
+                AttemptResult::Failed(failure) if is_limit_of_process(&failure) => {
+                    let note = format!("the kept process has failed with {}: the job starts again\n", failure.code);
+                    self.work.log.append(Stream::Stderr, note.as_bytes());
+                }
+                ended => return Ok(ended),
             }
+        } else {
             kept.discard().await;
         }
+        let work = Attempt { timeout: self.work.timeout.saturating_sub(began.elapsed()), ..self.work.clone() };
+        Job { work: &work, ..*self }.run_in_new(image, identity, stopped).await
+    }
+
+    async fn run_in_new(
+        &self,
+        image: Option<Image>,
+        identity: Digest,
+        mut stopped: Pin<&mut impl Future<Output = Cause>>,
+    ) -> Result<AttemptResult, AttemptResult> {
         let mut kept = Kept::start(self, image, stopped.as_mut()).await?;
         let (end, _) = self.serve(&mut kept, stopped).await;
         Ok(self.finish(kept, end, identity).await)

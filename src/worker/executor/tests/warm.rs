@@ -131,6 +131,20 @@ async fn a_process_that_dies_before_it_begins_a_job_costs_that_job_nothing() {
 }
 
 #[tokio::test]
+async fn a_job_that_exceeds_a_limit_after_other_jobs_runs_once_more_in_a_new_process() {
+    let bench = keeping(&format!("of_process=$CIRO_JOB_ID\n{SERVE}"), LIMITS);
+    let file = bench.directory.path().join("pid");
+    let of_process = output(bench.run(&job_of(1, "echo $of_process")).await).trim().parse().unwrap();
+    let job = job_of(1, &format!("[ $n = 1 ] || {{ echo $$ >{}; sleep 600; }}; echo $n", file.display()));
+    let fill_disk = async {
+        pid_in(&file).await;
+        bench.executor.kept.end_as_too_large((of_process, 0));
+    };
+    assert_eq!(output(tokio::join!(bench.run(&job), fill_disk).0), "1\n");
+    assert!(job.log.last_text(Stream::Merged).contains("starts again"));
+}
+
+#[tokio::test]
 async fn an_idle_process_that_computes_is_ended_and_its_client_has_unpaid_time() {
     let bench = keeping(SERVE, LIMITS);
     output(bench.run(&job_of(1, "setsid sh -c 'while :; do :; done' &")).await);

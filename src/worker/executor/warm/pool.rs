@@ -77,6 +77,10 @@ impl Idle {
         !self.signals.must_end.is_cancelled()
     }
 
+    fn has(&self, trees: &[(String, Arc<SharedTree>)]) -> bool {
+        self.trees.iter().map(|(_, tree)| Arc::as_ptr(tree)).eq(trees.iter().map(|(_, tree)| Arc::as_ptr(tree)))
+    }
+
     /// Whether it may have one of these GPUs. `None` stands for all.
     fn holds_any_of(&self, cards: Option<&[String]>) -> bool {
         let is_own = |card| self.cards.as_ref().is_none_or(|own| own.contains(card));
@@ -95,15 +99,24 @@ impl KeptProcesses {
         work.extras.keep_warm.as_ref().filter(|_| is_allowed)
     }
 
-    /// The shared files of an idle process that is for such jobs.
-    pub fn trees_for(&self, work: &Attempt) -> Option<Vec<(String, Arc<SharedTree>)>> {
-        let digest = work.extras.keep_warm.as_ref()?.digest;
-        self.idle.lock().iter().rfind(|it| it.warm.digest == digest && it.stays()).map(|it| it.trees.clone())
+    /// The shared files of an idle process that is for such jobs. If a job has changed them, their processes end.
+    pub async fn trees_for(&self, work: &Attempt) -> Option<Vec<(String, Arc<SharedTree>)>> {
+        let warm = work.extras.keep_warm.as_ref()?;
+        let is_for_job = |it: &&Idle| (it.warm.digest, &it.warm.client) == (warm.digest, &warm.client) && it.stays();
+        let trees = self.idle.lock().iter().rfind(is_for_job)?.trees.clone();
+        let checked = trees.clone();
+        let check = move || checked.iter().all(|(_, tree)| tree.has_unchanged_links());
+        if Tasks::new().spawn_blocking(check).await.ok()? {
+            return Some(trees);
+        }
+        until_ended(self.tell_to_end(|it| it.has(&trees))).await;
+        None
     }
 
-    /// The most recently used process that lives long enough for the job.
-    pub(super) async fn take(&self, identity: Digest, timeout: Duration) -> Option<Kept> {
-        let fits = |it: &Idle| it.identity == identity && it.stays() && clock::instant() + timeout <= it.ends_at;
+    /// The most recently used process that has the job's shared files, and lives long enough for it.
+    pub(super) async fn take(&self, identity: Digest, work: &Attempt) -> Option<Kept> {
+        let lasts = |it: &Idle| it.stays() && clock::instant() + work.timeout <= it.ends_at;
+        let fits = |it: &Idle| it.identity == identity && it.has(&work.extras.shared_trees) && lasts(it);
         let found = {
             let mut idle = self.idle.lock();
             idle.iter().rposition(fits).map(|place| idle.remove(place))?
