@@ -13,7 +13,7 @@ set -euo pipefail
 
 SDK=$ROOT/sdk/python
 PACKAGES=(pandas==2.3.3 uv==0.9.5 cloudpickle==3.1.1 openai==2.6.1 numpy==2.2.6 aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1
-  typing_extensions==4.15.0 pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 ruff==0.14.0 types-tqdm==4.67.0.20250809)
+  typing_extensions==4.15.0 loky==3.5.6 pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 ruff==0.14.0 types-tqdm==4.67.0.20250809)
 
 use_tools() {
   local tools
@@ -42,7 +42,7 @@ check() {
 
 newest() {
   WORK=$(mktemp -d) && trap 'rm -rf "$WORK"' EXIT && python3 -m venv "$WORK" && cd "$SDK"
-  "$WORK/bin/pip" install --quiet --disable-pip-version-check . pytest numpy pandas pyarrow openai
+  "$WORK/bin/pip" install --quiet --disable-pip-version-check . pytest numpy pandas pyarrow openai loky
   PATH=$WORK/bin:$PATH PYTHONDONTWRITEBYTECODE=1 pytest -p no:cacheprovider -m 'not long' "$@"
 }
 

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -69,13 +70,28 @@ class Devnet:
 
 
 @contextlib.contextmanager
-def running(directory, *options):
+def running(directory, *options, **env):
     devnet = Devnet(directory)
+    devnet.env.update(env)
     try:
         devnet("up", *options, "--kafka", "none")
         yield devnet
     finally:
         devnet("down")
+
+
+@contextlib.contextmanager
+def running_apart(directory):
+    """A node and two workers whose functions see neither each other's temporary files nor those of the tests."""
+    unshare = ["unshare", "--user", "--map-root-user", "--mount"]
+    if subprocess.run([*unshare, "true"], capture_output=True).returncode:
+        pytest.skip("this needs mount namespaces")
+    python = [os.path.realpath(sys.executable), "-S", "{files}/.ciro-packages/ciro_runner.py", "{files}", "{outputs}"]
+    hide = Path(__file__).with_name("programs") / "apart.sh"
+    command = [*unshare, "sh", str(hide), tempfile.gettempdir(), str(directory), *python]
+    variable = f"CIRO_WORKER__JOBS__PYTHON3_{sys.version_info.minor}__COMMAND"
+    with running(directory, 1, "--workers", 2, **{variable: json.dumps(command)}) as devnet:
+        yield devnet
 
 
 @pytest.fixture(scope="session")

@@ -16,8 +16,11 @@ import pytest
 from test_projects import wheel
 
 from ciro import CiroError, JobFailed, RemoteError, VerificationError
-from ciro._functions.capture.pickling import Pickling
+from ciro._functions.capture.captured import Captured
+from ciro._functions.capture.modules import OwnModules
 from ciro._functions.results import answers
+from ciro._functions.results.origin import Origin
+from ciro._functions.warned import Warned
 
 TABLE = Path(__file__).with_name("programs") / "differential/table.py"
 # The command that starts a Python for Windows.
@@ -168,10 +171,10 @@ def read(result, sent, **more):
 
 
 def test_a_malicious_answer_imports_nothing_and_runs_no_code():
-    sent = Pickling()
-    sent.classes = dict.fromkeys([Watched, WatchedError, DeletedError, subprocess.Popen], 0)
-    sent.classes_by_value = {Watched, WatchedError, DeletedError}
-    names = [(__name__, kind.__name__) for kind in sent.classes_by_value]
+    sent = Origin(captured := Captured(), OwnModules(), Warned())
+    captured.classes = dict.fromkeys([Watched, WatchedError, DeletedError, subprocess.Popen], 0)
+    captured.classes_by_value = {Watched, WatchedError, DeletedError}
+    names = [(__name__, kind.__name__) for kind in captured.classes_by_value]
     names += [("builtins", name) for name in ["StopIteration", "SystemExit", "KeyboardInterrupt", "eval", "OSError"]]
     names += [
         ("antigravity", "x"),
@@ -195,8 +198,7 @@ def test_a_malicious_answer_imports_nothing_and_runs_no_code():
 
 
 def test_a_worker_writes_only_below_the_named_directories():
-    sent = Pickling()
-    sent.writes = [Path("out").absolute()]
+    sent = Origin(Captured(), OwnModules(), Warned(), [Path("out").absolute()])
     Path("out").mkdir()
     Path("out/door").symlink_to("..")
     for entries in [

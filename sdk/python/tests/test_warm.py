@@ -5,8 +5,11 @@ import importlib
 import os
 import signal
 import sys
+import tempfile
+import threading
 import time
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -156,3 +159,62 @@ def test_the_program_in_the_reference_works_in_a_container_in_both_ways(ciro):
         job = ciro.submit("container", b"a\nb", image=IMAGE, args=["sh", "-c", program], keep_warm_secs=secs)
         assert job.result(timeout=120).text == "3\n"
         assert list(job.logs(stream="stderr")) == ([f"job {job.id} is number {number}"] if number else [])
+
+
+def test_a_job_waits_for_its_threads_and_gets_their_prints_and_files(kept, capsys):
+    def report():
+        print("late")
+        Path("outputs/report").write_text("text")
+
+    first, _ = kept.remote(lambda: setattr(sys, "pool", ThreadPoolExecutor()) or sys.pool.submit(abs, 1).result())
+    assert kept.remote(lambda: threading.Timer(0.3, print, ["timer"]).start())[0] == first, "an idle pool may stay"
+    assert capsys.readouterr().out == "timer\n"
+    call = kept.submit(lambda: threading.Thread(target=lambda: time.sleep(0.3) or report()).start())
+    assert call.result()[0] != first and capsys.readouterr().out == "late\n"
+    assert (call.job.result().extract("result") / "report").read_text() == "text"
+
+
+def test_a_helper_process_stays_and_prints_into_no_later_log(kept, capsys):
+    first, _ = kept.remote(os.system, "(until [ -e go ]; do sleep 0.1; done; echo of the helper; touch done) &")
+    assert kept.remote(os.system, "touch go; until [ -e done ]; do sleep 0.1; done; echo own")[0] == first
+    assert capsys.readouterr().out == "own\n"
+
+
+@pytest.mark.parametrize("line", ["import sys; sys.stdout.close()", "import os; os.close(1)"])
+def test_a_call_that_closes_its_output_harms_no_later_one(kept, capsys, line):
+    kept.remote(exec, line)
+    kept.remote(print, "text")
+    assert capsys.readouterr().out == "text\n"
+
+
+def test_temporary_files_of_earlier_calls_fail_no_call(function, in_process):
+    if not PYTHON_IMAGE:
+        pytest.skip("the step containers runs it")
+
+    def leave_file():
+        with tempfile.NamedTemporaryFile(delete=False) as file:
+            file.writelines([bytes(1 << 20)] * 50)
+
+    kept = function(keep_warm=60, resources={"ram_mb": 200}, retry={"max_attempts": 1})(in_process)
+    assert len({kept.remote(leave_file)[0] for _ in range(8)}) > 1
+
+
+@pytest.mark.skipif(bool(PYTHON_IMAGE), reason="a container cannot change its shared files")
+@pytest.mark.parametrize("name", ["m.txt", "set/m.txt"])
+def test_a_change_to_a_shared_file_reaches_no_other_client(devnet, name):
+    def use(text):
+        if text:
+            os.chmod(name, 0o644)
+            Path(name).write_text(text)
+        return Path(name).read_text()
+
+    Path("set").mkdir()
+    Path(name).write_text("original")
+    shared = {(top := Path(name).parts[0]): Path(top)}
+    tokens = [devnet.administer("token", "create", "--name", it + top, "--can", "submit") for it in ("ana", "ben")]
+    with Client(devnet.urls(), token=tokens[0]) as ana, Client(devnet.urls(), token=tokens[1]) as ben:
+        of_ben = ben.function(shared=shared, keep_warm=60)(use)
+        for keep_warm in (60, 0):
+            assert of_ben.remote("") == "original"
+            assert ana.function(shared=shared, keep_warm=keep_warm)(use).remote("of ana") == "of ana"
+            assert of_ben.remote("") == "original"

@@ -1,7 +1,9 @@
-"""Other people's code on the executor: pools.py grid_search|dask_graph|tests_of_cpython|tests_of_joblib"""
+"""Other people's code on the executor. The argument names one of the functions."""
 
+import functools
 import importlib.util
 import sys
+import time
 import unittest
 
 import ciro
@@ -39,6 +41,64 @@ def dask_graph():
     graph = dask.delayed(sum)([dask.delayed(divmod)(it, 7)[0] for it in squares[:50]] + squares[50:])
     with client.executor(tags=["dask_graph"]) as pool:
         assert graph.compute(scheduler=pool) == graph.compute(scheduler="sync")
+
+
+def refusal_of(step, kind=TypeError):
+    try:
+        step()
+    except kind as error:
+        return str(error)
+    raise AssertionError("it was not refused")
+
+
+def forest():
+    from sklearn.datasets import load_iris
+    from sklearn.ensemble import RandomForestClassifier
+    from sklearn.model_selection import GridSearchCV
+
+    def predictions():
+        search = GridSearchCV(RandomForestClassifier(random_state=1), {"max_depth": [1, 3]}, cv=2, n_jobs=-1)
+        search.fit(*(data := load_iris(return_X_y=True)))
+        return list(search.cv_results_["mean_test_score"]), list(search.predict(data[0]))
+
+    with client.executor(1, tags=["forest"]) as pool, pool.joblib():
+        remote = predictions()
+    assert remote == predictions()
+
+
+def parallel():
+    from joblib import Parallel, delayed
+
+    with client.executor(4, tags=["parallel"]) as pool, pool.joblib():
+        earlier = pool.submit(time.sleep, 5)
+        beside = Parallel(2, return_as="generator")(delayed(time.sleep)(secs) for secs in [4])
+        failing = [delayed(time.sleep)(600), delayed(divmod)(1, 0)]
+        refusal_of(lambda: Parallel(2)(failing), ZeroDivisionError)
+        assert (earlier.result(), list(beside)) == (None, [None])
+        assert "initializer" in refusal_of(lambda: Parallel(2, initializer=print)([delayed(abs)(1)]))
+
+
+def shuffles_of_dask():
+    import dask.bag
+    import dask.dataframe
+    import pandas
+
+    def groups(scheduler):
+        bag = dask.bag.from_sequence(range(400), npartitions=4).groupby(lambda number: number % 7)
+        return sorted((key, sorted(numbers)) for key, numbers in bag.compute(scheduler=scheduler))
+
+    def rows(scheduler):
+        frame = dask.dataframe.from_pandas(pandas.DataFrame({"a": range(400), "b": [1, 2, 3, 4] * 100}), npartitions=3)
+        return sorted(frame.shuffle("b").compute(scheduler=scheduler).a)
+
+    for compute in [groups, rows]:
+        with client.executor(tags=["refused"]) as pool:
+            assert "dataframe.shuffle.method" in refusal_of(functools.partial(compute, pool))
+        with (
+            client.executor(tags=["shuffles_of_dask"], trusted=True, pickle_results=True) as pool,
+            dask.config.set({"dataframe.shuffle.method": "tasks"}),
+        ):
+            assert compute(pool) == compute("sync")
 
 
 def tests_of_cpython():

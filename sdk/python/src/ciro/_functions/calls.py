@@ -17,10 +17,10 @@ from .._map import ids_of_map
 from .._results import AsyncResult
 from .._tasks import in_order
 from .._transport import log
-from .capture.pickling import Sent
 from .options import FunctionOptions, is_compared
 from .results import answers
 from .results.advice import advice_on
+from .results.origin import Origin
 from .results.remote_errors import printable
 
 R = TypeVar("R")
@@ -82,12 +82,12 @@ class AsyncCalls(Generic[R]):
         parameters: list[dict[str, Any]],
         size: int,
         options: FunctionOptions,
-        sent: Sent | None,
+        origin: Origin | None,
         submit: "Callable[[Sequence[int], str], Awaitable[AsyncCalls[R]]] | None" = None,
     ) -> None:
         """`submit` makes new jobs for the calls at some positions, with a key."""
         self._submit = submit
-        self.jobs, self.key, self._sent, self._reasons = jobs, key, sent, set[str]()
+        self.jobs, self.key, self._origin, self._reasons = jobs, key, origin, set[str]()
         self._parameters, self._size, self._options = parameters, size, options
         self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
 
@@ -248,10 +248,10 @@ class AsyncCalls(Generic[R]):
     async def _read(self, job: AsyncJob, first: int, result: AsyncResult | JobFailed) -> Group:
         count = min(self._size, len(self) - first)
         if isinstance(result, JobFailed):
-            result.hint = f"{advice_on(result.code, '')} {result.hint}".strip()
+            result.hint = f"{advice_on(result.code)} {result.hint}".strip()
             return Group(job, first, [result] * count, None)
         try:
-            outcomes = await _outcomes(job, result, count, self._options, self._sent)
+            outcomes = await _outcomes(job, result, count, self._options, self._origin)
         except VerificationError as error:
             outcomes = [error] * count
         for place, outcome in enumerate(outcomes, first):
@@ -262,7 +262,7 @@ class AsyncCalls(Generic[R]):
 
 
 async def _outcomes(
-    job: AsyncJob, result: AsyncResult, count: int | None, options: FunctionOptions, sent: Sent | None
+    job: AsyncJob, result: AsyncResult, count: int | None, options: FunctionOptions, origin: Origin | None
 ) -> list[Any]:
     """The whole result is downloaded, with the function's outputs, because only that proves its digest."""
     may_unpickle = options.get("pickle_results", False) and (await job.info())["worker_trusted"]
@@ -270,7 +270,7 @@ async def _outcomes(
     with io.BytesIO() if result.size < 1 << 20 else tempfile.TemporaryFile() as archive:
         await result._write(archive)
         archive.seek(0)
-        return await asyncio.to_thread(answers.read, archive, job.id, count, most, may_unpickle, sent)
+        return await asyncio.to_thread(answers.read, archive, job.id, count, most, may_unpickle, origin)
 
 
 async def fetched(jobs: AsyncJobs, key: str, options: FunctionOptions) -> AsyncCalls[Any]:

@@ -7,6 +7,7 @@ Invariants
 
 * `submit` never waits for the network.
 * Calls travel together only if they have the same function, and its earlier calls were short.
+* Every future ends. If the thread fails, all unfinished ones get `BrokenExecutor`, and their jobs are cancelled.
 """
 
 import asyncio
@@ -16,12 +17,13 @@ import concurrent.futures.thread
 import contextlib
 import dataclasses
 import functools
+import itertools
 import math
 import os
 import queue
 import threading
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
 
@@ -30,10 +32,14 @@ from typing_extensions import ParamSpec
 from .._blocking import Client
 from .._errors import CiroError
 from .._jobs import AsyncJobs
+from .._submission import patterns_of
 from .calls import AsyncCalls, Group
+from .capture import refusals
 from .capture.large import Large
+from .capture.modules import OwnModules
 from .capture.pickling import Pickling, plain_state_of
-from .launcher import Work, new_key
+from .capture.snapshots import Snapshots
+from .launcher import Pool, Work
 from .options import FunctionOptions, check, may_share_process
 
 P = ParamSpec("P")
@@ -62,13 +68,22 @@ class _Kind(NamedTuple):
     """What the calls of one job share."""
 
     function: _Function
+    own: OwnModules
     large: frozenset[Large]
     chunksize: int
+    owner: object
 
 
 class _Call(NamedTuple):
     future: Future[Any]
     arguments: object
+
+
+@dataclasses.dataclass(eq=False)
+class _Job:
+    kind: _Kind
+    calls: list[_Call]
+    is_aborted: bool = False
 
 
 class _Chunked(NamedTuple):
@@ -95,33 +110,42 @@ class Executor(concurrent.futures.Executor):
         self._lock, self._functions = threading.RLock(), dict[object, _Function]()
         # Pickling a function takes longer than all else in `submit`.
         self._last: tuple[object, _Function] | None = None
-        self._idle = threading.Condition(self._lock)
-        self._waiting, self._running = dict[_Kind, collections.deque[_Call]](), 0
+        self._changed = threading.Condition(self._lock)
+        self._waiting, self._running = dict[_Kind, collections.deque[_Call]](), set[_Job]()
         self._events = queue.SimpleQueue[Callable[[], None]]()
         self._thread: threading.Thread | None = None
-        # Completing this cancels the jobs that have been started so far.
-        self._abortion: Future[None] = Future()
+        self._broken: concurrent.futures.BrokenExecutor | None = None
         self._is_shut_down, self._holds = False, 0
-        self._modules: set[str] = set()
+        self._pool, self._snapshots = Pool(), Snapshots(patterns_of(options.get("exclude", [])))
         _executors.add(self)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Pickles the call, and returns without waiting for the network."""
-        self._client._loop.check_caller()
         function, chunksize = fn if isinstance(fn, _Chunked) else (fn, 1)
-        future: Future[T] = Future()
+        return self._submit(function, args, kwargs, chunksize)
+
+    def _submit(
+        self, function: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], chunksize: int = 1, owner: object = None
+    ) -> Future[Any]:
+        """`_abort` ends the calls of one owner."""
+        self._client._loop.check_caller()
+        future: Future[Any] = Future()
         with self._lock:
+            if self._broken:
+                raise self._broken
             if self._is_shut_down:
                 raise RuntimeError("cannot schedule new futures after shutdown")
             try:
+                if getattr(function, "__module__", None) == "dask.local":
+                    refusals.check_graph_of_dask()
                 known = self._function_of(function)
                 arguments, large = known.pickling.freeze_without_large(args, kwargs)
+                kind = _Kind(known, self._snapshots.of(known.pickling.captured.modules), large, chunksize, owner)
             except Exception as error:
                 future.set_exception(error)
                 return future
-            calls = self._waiting.setdefault(_Kind(known, large, chunksize), collections.deque())
-            calls.append(_Call(future, arguments))
-            if self._running < self._max_workers:
+            self._waiting.setdefault(kind, collections.deque()).append(_Call(future, arguments))
+            if len(self._running) < self._max_workers:
                 self._wake()
         return future
 
@@ -148,7 +172,7 @@ class Executor(concurrent.futures.Executor):
             self._cancel_waiting()
         if wait and thread and thread is not threading.current_thread():
             try:
-                self._wait_until_idle()
+                self._wait_until(lambda: not self._thread)
             except KeyboardInterrupt:
                 self.abort()
                 raise
@@ -160,15 +184,20 @@ class Executor(concurrent.futures.Executor):
 
     def abort(self) -> None:
         """Cancels all calls, also those whose jobs run, and waits for that. Later calls run as usual."""
-        self._cancel_waiting()
+        self._abort(lambda _: True)
+
+    def _abort(self, is_chosen: Callable[[object], bool]) -> None:
+        """`is_chosen` gets the owner of a call."""
+        self._cancel_waiting(is_chosen)
         with self._lock:
-            abortion, self._abortion = self._abortion, Future()
-        abortion.set_result(None)
+            jobs = {job for job in self._running if is_chosen(job.kind.owner)}
+        for job in jobs:
+            job.is_aborted = True
         if self._thread is not threading.current_thread():
-            self._wait_until_idle()
+            self._wait_until(lambda: not jobs & self._running)
 
     def joblib(self) -> contextlib.AbstractContextManager[object]:
-        """Within this context, joblib's `Parallel` uses this executor. `n_jobs=-1` is its `max_workers`."""
+        """Within this context, joblib's `Parallel` uses this executor if it has `n_jobs`. -1 is its `max_workers`."""
         from .joblib_backend import context_for
 
         return context_for(self)
@@ -178,11 +207,11 @@ class Executor(concurrent.futures.Executor):
         with self._lock:
             self._function_of(function).secs_per_call = math.inf
 
-    def _wait_until_idle(self) -> None:
+    def _wait_until(self, is_reached: Callable[[], bool]) -> None:
         # After Ctrl-C in Thread.join, some versions of Python take the thread for ended.
-        with self._idle:
-            while self._thread:
-                self._idle.wait(1)
+        with self._changed:
+            while not is_reached():
+                self._changed.wait(1)
 
     def _function_of(self, function: Callable[..., Any]) -> _Function:
         """All calls of one function are pickled by one object, so that they agree on the ids of classes."""
@@ -190,8 +219,8 @@ class Executor(concurrent.futures.Executor):
         if state is not None and self._last and self._last[0] == state:
             return self._last[1]
         pickling = Pickling()
-        pickled = pickling.dump_function(function)
-        key = pickled, tuple(pickling.classes)
+        pickled = pickling.dump_callable(function)
+        key = pickled, tuple(pickling.captured.classes)
         known = self._functions.pop(key, None) or _Function(getattr(function, "__name__", "call"), pickled, pickling)
         self._functions[key], self._last = known, (state, known)
         if len(self._functions) > _FUNCTIONS_KEPT:
@@ -210,11 +239,11 @@ class Executor(concurrent.futures.Executor):
                 self._holds -= is_needed
                 self._wake()
 
-    def _cancel_waiting(self) -> None:
+    def _cancel_waiting(self, is_chosen: Callable[[object], bool] = lambda _: True) -> None:
         with self._lock:
-            waiting, self._waiting = self._waiting, {}
+            waiting = [self._waiting.pop(kind) for kind in list(self._waiting) if is_chosen(kind.owner)]
             self._wake()
-        for call in (call for calls in waiting.values() for call in calls):
+        for call in itertools.chain(*waiting):
             call.future.cancel()
             call.future.set_running_or_notify_cancel()
 
@@ -227,43 +256,66 @@ class Executor(concurrent.futures.Executor):
             self._thread.start()
 
     def _manage(self) -> None:
-        while True:
-            self._events.get()()
-            with self._lock:
-                while self._waiting and self._running < self._max_workers and not self._holds:
-                    self._start_next()
-                if not self._waiting and not self._running:
-                    self._thread = None
-                    self._idle.notify_all()
-                    return
+        try:
+            while self._step():
+                pass
+        except BaseException as error:
+            self._break(error)
+
+    def _step(self) -> bool:
+        """Returns whether work is left."""
+        self._events.get()()
+        with self._lock:
+            while self._waiting and len(self._running) < self._max_workers and not self._holds:
+                self._start_next()
+            if self._waiting or self._running:
+                return True
+            self._thread = None
+            self._changed.notify_all()
+            return False
+
+    def _break(self, cause: BaseException) -> None:
+        broken = concurrent.futures.BrokenExecutor(f"the executor has stopped after {cause!r}")
+        broken.__cause__ = cause
+        with self._lock:
+            self._broken, waiting, self._waiting = broken, self._waiting, {}
+            running, self._running = self._running, set()
+        for job in running:
+            job.is_aborted = True
+        for call in itertools.chain(*waiting.values(), *(job.calls for job in running)):
+            _fail(call.future, broken)
+        with self._lock:
+            self._thread = None
+            self._changed.notify_all()
 
     def _start_next(self) -> None:
         kind, waiting = next(iter(self._waiting.items()))
         share = math.ceil(len(waiting) / self._max_workers)
         size = max(kind.chunksize, min(int(_JOB_SECS / kind.function.secs_per_call), share, _CALLS_MAX))
-        calls: list[_Call] = []
-        while waiting and len(calls) < size:
+        job = _Job(kind, [])
+        while waiting and len(job.calls) < size:
             call = waiting.popleft()
-            calls += [call] if call.future.set_running_or_notify_cancel() else []
+            job.calls += [call] if call.future.set_running_or_notify_cancel() else []
         if not waiting:
             del self._waiting[kind]
-        if calls:
-            function, self._running = kind.function, self._running + 1
-            groups = [[call.arguments for call in calls]]
-            work = Work(function.name, function.pickled, function.pickling.copy(), groups, self._options)
-            job = self._client._loop.start(
-                self._run(work._replace(large=kind.large, all_modules=self._modules), self._abortion)
+        if job.calls:
+            self._running.add(job)
+            function, groups = kind.function, [[call.arguments for call in job.calls]]
+            work = Work(function.name, function.pickled, function.pickling.captured.copy(), groups, self._options)
+            run = self._client._loop.start(
+                self._run(work._replace(large=kind.large, pool=self._pool, own=kind.own), job)
             )
-            job.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, function, calls, job)))
+            run.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, run)))
 
-    async def _run(self, work: Work, abortion: Future[None]) -> Group:
+    async def _run(self, work: Work, job: _Job) -> Group:
         """A submission is not interrupted, because its job could not be found again."""
-        key, count = new_key(), len(work.groups[0])
-        jobs = AsyncJobs(await self._launcher.launch(work, key), work.name, False)
-        calls = AsyncCalls[Any](jobs, key, [{}] * count, count, work.options, work.sent)
-        reading = asyncio.create_task(calls._only_group())
+        submitted, key, origin = await self._launcher.launch(work, None)
+        jobs, count = AsyncJobs(submitted, work.name, False), len(job.calls)
+        reading = asyncio.create_task(
+            AsyncCalls[Any](jobs, key, [{}] * count, count, work.options, origin)._only_group()
+        )
         try:
-            while not reading.done() and not abortion.done():
+            while not reading.done() and not job.is_aborted:
                 await asyncio.wait([reading], timeout=0.1)
             if not reading.done():
                 await jobs.cancel()
@@ -271,18 +323,27 @@ class Executor(concurrent.futures.Executor):
         finally:
             reading.cancel()
 
-    def _finish(self, function: _Function, calls: list[_Call], job: Future[Group]) -> None:
-        error = job.exception()
-        outcomes = [error] * len(calls) if error else job.result().outcomes
-        with self._lock:
-            self._running -= 1
-            if not error and (duration_ms := job.result().duration_ms) is not None:
-                function.secs_per_call = max(duration_ms, 1) / 1000 / len(calls)
-        for call, outcome in zip(calls, outcomes, strict=True):
+    def _finish(self, job: _Job, run: Future[Group]) -> None:
+        error, count = run.exception(), len(job.calls)
+        outcomes = [error] * count if error else run.result().outcomes
+        if not error and (duration_ms := run.result().duration_ms) is not None:
+            job.kind.function.secs_per_call = max(duration_ms, 1) / 1000 / count
+        for call, outcome in zip(job.calls, outcomes, strict=True):
             if error or isinstance(outcome, CiroError):
                 call.future.set_exception(outcome)
             else:
                 call.future.set_result(outcome)
+        with self._lock:
+            self._running.remove(job)
+            self._changed.notify_all()
+
+
+def _fail(future: Future[Any], error: BaseException) -> None:
+    is_waiting = future.cancelled() or not (future.running() or future.done())
+    if future.running() or (is_waiting and future.set_running_or_notify_cancel()):
+        # Its callback may be the one that has broken the executor.
+        with contextlib.suppress(BaseException):
+            future.set_exception(error)
 
 
 def _wait_for_all() -> None:

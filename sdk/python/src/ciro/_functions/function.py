@@ -15,8 +15,9 @@ from .._errors import Unreachable
 from .._jobs import AsyncJobs
 from .._map import name_jobs
 from .calls import AsyncCall, AsyncCalls
-from .capture.pickling import Pickling, defining_modules
-from .launcher import Launcher, Work, new_key
+from .capture.pickler import defining_modules
+from .capture.pickling import Pickling
+from .launcher import Launcher, Work
 from .options import FunctionOptions, check, group_size
 
 P = ParamSpec("P")
@@ -90,16 +91,17 @@ class Wrapper(Generic[P, R]):
             names = names or self._positional_names(args, kwargs)
             frozen.append(pickling.freeze(args, kwargs))
             parameters.append(dict(zip(names, args, strict=False), **kwargs))
-        template = Work(name, function, pickling, [], options, budget)
+        template = Work(name, function, pickling.captured, [], options, budget)
 
-        async def submit(places: Sequence[int], key: str) -> AsyncCalls[R]:
+        async def submit(places: Sequence[int], key: str | None) -> AsyncCalls[R]:
             size = group_size(len(places), batch, options)
             groups = [[frozen[place] for place in places[at : at + size]] for at in range(0, len(places), size)]
-            jobs = AsyncJobs(await self._launcher.launch(template._replace(groups=groups), key), name, progress)
-            return AsyncCalls(jobs, key, [parameters[place] for place in places], size, options, pickling, submit)
+            jobs, key, origin = await self._launcher.launch(template._replace(groups=groups), key)
+            given = [parameters[place] for place in places]
+            return AsyncCalls(AsyncJobs(jobs, name, progress), key, given, size, options, origin, submit)
 
         group_size(len(frozen), batch, options)
-        return submit(range(len(frozen)), key or options.get("key") or new_key())
+        return submit(range(len(frozen)), key or options.get("key"))
 
     def _positional_names(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Also raises TypeError for arguments that do not fit, before they cost a job."""

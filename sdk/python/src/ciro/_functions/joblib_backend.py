@@ -17,20 +17,26 @@ _RUN = operator.methodcaller("__call__")
 class Pool(Protocol):
     _max_workers: int
 
-    def submit(self, fn: Callable[..., Any], /, *args: Any) -> Future[Any]: ...
+    def _submit(self, function: Any, args: tuple[Any, ...], kwargs: Any, *, owner: object) -> Future[Any]: ...
 
-    def abort(self) -> None: ...
+    def _abort(self, is_chosen: Callable[[object], bool]) -> None: ...
 
     def _forget_time_of(self, function: Callable[..., Any]) -> None: ...
 
 
 class Backend(ParallelBackendBase):  # type: ignore[misc]
     supports_retrieve_callback = supports_timeout = True
-    default_n_jobs = -1
+    # An estimator without `n_jobs` stays where it is called, as with joblib's own processes.
+    default_n_jobs = 1
 
     def __init__(self, executor: Pool) -> None:
         super().__init__(nesting_level=0)
         self._executor, self._pid = executor, os.getpid()
+
+    def configure(self, n_jobs: int | None = 1, parallel: object = None, **options: object) -> int:
+        if options.get("initializer"):
+            raise TypeError("workers run no initializer: let each task call a function that has @functools.cache")
+        return self.effective_n_jobs(n_jobs)
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
@@ -38,15 +44,16 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         # A forked child cannot use the executor, so it runs the tasks itself, as with joblib's own backends.
         if os.getpid() != self._pid:
             return 1
-        wanted = -1 if n_jobs is None else n_jobs
-        return wanted if wanted > 0 else max(self._executor._max_workers + 1 + wanted, 1)
+        wanted = 1 if n_jobs is None else n_jobs
+        # With 1, joblib would run the tasks here.
+        return wanted if wanted > 0 else max(self._executor._max_workers + 1 + wanted, 2)
 
     def start_call(self) -> None:
         # The tasks of this `Parallel` may be long, although those of the last one were short.
         self._executor._forget_time_of(_RUN)
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Future[Any]], None] | None = None) -> Future[Any]:
-        future = self._executor.submit(_RUN, func)
+        future = self._executor._submit(_RUN, (func,), {}, owner=getattr(callback, "parallel", self))
         if callback:
             future.add_done_callback(callback)
         return future
@@ -58,7 +65,8 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
         return future.result()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        self._executor.abort()
+        """Several `Parallel` may share this backend. The one that calls has marked itself."""
+        self._executor._abort(lambda owner: owner is self or getattr(owner, "_aborting", False))
 
     def get_nested_backend(self) -> tuple[object, None]:
         return SequentialBackend(nesting_level=1), None

@@ -2,42 +2,41 @@
 
 import asyncio
 import collections
+import dataclasses
 import functools
 import hashlib
 import json
 import pickle
-import platform
 import time
 import uuid
-from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from .._amounts import resolve_amount
 from .._ends import Ends
 from .._errors import ApiError, CiroError
 from .._jobs import AsyncJob
 from .._map import CONFLICT, Mapper, groups
-from .._submission import JobOptions, common_fields, patterns_of, seconds_of
+from .._submission import common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
-from .capture import module_state, modules
+from . import earlier
+from .capture import modules
+from .capture.captured import Captured
 from .capture.large import Large
-from .capture.pickling import Sent, defining_modules
-from .known_uploads import KnownUploads, stamp_of_files
-from .options import FunctionOptions, OwnOptions, is_checked, is_compared, packages_of, price_within, saves
-from .packages import bundle, gpus, installed
+from .capture.modules import OwnModules
+from .earlier import Item
+from .job_options import COMMAND, IMAGE, context_now, job_options_of, platform_of, settings_of
+from .known_uploads import KnownUploads
+from .on_worker._ciro.settings import CONTEXT, Settings
+from .options import FunctionOptions, is_checked, price_within
+from .packages import bundle, choice, gpus
 from .results import written
+from .results.origin import Origin
+from .warned import Warned
 
-_IMAGE = f"docker.io/library/python:{bundle.VERSION}-slim"
-# The job type of workers that run functions without a container.
-_COMMAND = "python" + bundle.VERSION.replace(".", "_")
-_PIN = f'Add image="{_IMAGE}@sha256:DIGEST". After "docker pull {_IMAGE}", the line "Digest:" shows it.'
-_TIMEOUT_SECS = 3600
-# The part of a job's timeout that is left for its start and its result, and the least and the most seconds of that.
-_MARGIN = 0.02
-_MARGIN_SECS = (1, 30)
+_PIN = f'Add image="{IMAGE}@sha256:DIGEST". After "docker pull {IMAGE}", the line "Digest:" shows it.'
 # A larger upload of packages is announced.
 _LARGE_BYTES = 32 << 20
 # The cluster's job types are asked for again after this time.
@@ -45,22 +44,34 @@ _OFFER_SECS = 5
 _KEEP_WARM_LEVEL = 6
 
 
+@dataclasses.dataclass
+class Pool:
+    """What the jobs of one executor have in common."""
+
+    id: str = dataclasses.field(default_factory=lambda: uuid.uuid4().hex)
+    # The modules of all its calls so far. Their installed packages are sent, unless others are named.
+    modules: set[str] = dataclasses.field(default_factory=set)
+
+
 class Work(NamedTuple):
     """A function and its calls, pickled."""
 
     name: str
     function: bytes
-    sent: Sent
+    captured: Captured
     groups: list[list[object]]
     options: FunctionOptions
     budget: int | str | None = None
     large: frozenset[Large] = frozenset()
-    # For an executor: the modules of all its calls so far. Their installed packages are sent, unless others are named.
-    all_modules: set[str] | None = None
+    # Only the calls of an executor have these two. They may have waited, so they bring their modules.
+    pool: Pool | None = None
+    own: OwnModules | None = None
 
 
-def new_key() -> str:
-    return uuid.uuid4().hex
+class Launched(NamedTuple):
+    jobs: list[AsyncJob]
+    key: str
+    origin: Origin
 
 
 class Launcher:
@@ -69,14 +80,14 @@ class Launcher:
         # For the shared files. The input of a job is new each time.
         self._known = KnownUploads(transport)
         self._offered: tuple[float, Any] | None = None
-        self._installing, self._told = asyncio.Lock(), set[str]()
+        self._installing, self._warned = asyncio.Lock(), Warned()
         # The number of jobs that have got a random generator in each state.
         self._generators = collections.Counter[bytes]()
 
     async def slots(self, options: FunctionOptions) -> int:
         """Of the workers that would run a function with these options."""
         types = (await self._offer())["job_types"]
-        names = [options.get("type", "container")] if options.keys() & {"type", "image"} else ["container", _COMMAND]
+        names = [options.get("type", "container")] if options.keys() & {"type", "image"} else ["container", COMMAND]
         return max((int(it["slots"]) for it in types if it["type"] in names), default=0)
 
     async def _offer(self) -> Any:
@@ -88,46 +99,60 @@ class Launcher:
     async def _has_level(self, level: int) -> bool:
         return bool((await self._offer()).get("feature_level", 0) >= level)
 
-    async def launch(self, work: Work, key: str) -> list[AsyncJob]:
-        work.sent.told = self._told
-        work.sent.writes = [Path(it).absolute() for it in written.names_of(work.options.get("writes", []))]
+    async def launch(self, work: Work, key: str | None) -> Launched:
+        """With a key, the jobs may exist already."""
+        before = await earlier.shared_files_of(self._transport, key) if key else None
+        key, options = key or uuid.uuid4().hex, work.options
         self._warn_of_generators(work)
+        own: OwnModules = work.own if work.own else await asyncio.to_thread(own_modules_of, work.captured, options)
+        jobs = await self._submit_with_advice(work, own, key, before) if work.groups else []
+        writes = [Path(it).absolute() for it in written.names_of(options.get("writes", []))]
+        names = [*(options.get("files") or ()), *(options.get("shared") or ())]
+        return Launched(jobs, key, Origin(work.captured, own, self._warned, writes, names))
+
+    def _warn_of_generators(self, work: Work) -> None:
+        captured = work.captured
+        self._generators.update(dict.fromkeys(captured.generators, len(work.groups)))
+        self._generators.update(captured.generators_in_calls)
+        for state in [*captured.generators, *captured.generators_in_calls]:
+            if self._generators[state] > 1:
+                name = captured.generators.get(state, "in the arguments")
+                text = f"several jobs of {work.name} get a copy of the random generator {name}"
+                advice = "pass each call a seed, and make the generator from it"
+                self._warned.once(f"generator {name}", f"{text}, and draw the same numbers: {advice}")
+
+    async def _submit_with_advice(
+        self, work: Work, own: OwnModules, key: str, before: dict[str, Item] | None
+    ) -> list[AsyncJob]:
         try:
-            return await self._submit(work, key) if work.groups else []
+            return await self._submit(work, own, key, before)
         except ApiError as error:
             if "image" not in work.options and "@sha256:DIGEST" in str(error):
                 raise CiroError(error.code, "results can be compared only if the image has a digest", _PIN) from None
             if error.code == CONFLICT:
-                error.hint = f"The key has another function, other arguments or options. calls({key!r}) fetches them."
+                others = "another function, or other arguments, packages, files or options"
+                error.hint = f"The key has {others}. calls({key!r}) fetches its results."
             if error.code != "unknown_file":
                 raise
         self._known.forget()
-        return await self._submit(work, key)
+        return await self._submit(work, own, key, before)
 
-    def _warn_of_generators(self, work: Work) -> None:
-        sent = work.sent
-        self._generators.update(dict.fromkeys(sent.generators, len(work.groups)))
-        self._generators.update(sent.generators_in_calls)
-        for state in [*sent.generators, *sent.generators_in_calls]:
-            if self._generators[state] > 1:
-                name = sent.generators.get(state, "in the arguments")
-                text = (
-                    f"several jobs of {work.name} get a copy of the random generator {name}, and draw the same numbers"
-                )
-                sent.warn_once(f"generator {name}", f"{text}: pass each call a seed, and make the generator from it")
-
-    async def _submit(self, work: Work, key: str) -> list[AsyncJob]:
-        kind = await self._job_type(work.options)
-        options, settings = _job_options(work, kind)
-        fields = await common_fields(kind, options, self._known, self._transport)
-        if work.options.get("keep_warm") and await self._has_level(_KEEP_WARM_LEVEL):
-            fields["keep_warm_secs"] = seconds_of(work.options["keep_warm"])
-        if "keep_warm_secs" in fields:
-            work = work._replace(function=work.function + _digest_of(settings))
-        shared, torch = await self._shared(work, _platform(work.options, kind))
-        fields["shared"] = [*fields.get("shared", []), *shared]
-        if gpus.needs_gpu(work.options):
-            await self._require_driver(fields, torch)
+    async def _submit(self, work: Work, own: OwnModules, key: str, before: dict[str, Item] | None) -> list[AsyncJob]:
+        kind, options = await self._job_type(work.options), work.options
+        settings = settings_of(options, kind, is_executor=work.pool is not None)
+        fields = await common_fields(kind, job_options_of(work.name, options, kind), self._known, self._transport)
+        if options.get("keep_warm") and await self._has_level(_KEEP_WARM_LEVEL):
+            fields["keep_warm_secs"] = seconds_of(options["keep_warm"])
+        is_kept = "keep_warm_secs" in fields
+        packages, stamp = await self._store_packages(work, own, platform_of(options, kind), before)
+        fields["shared"] = [
+            *fields.get("shared", []),
+            *await self._store_code(work, _digest_of(settings) if is_kept else b"", own, stamp),
+            *(item for _, item in packages.files),
+            *(await self._store_context(work, is_kept) if before is None else earlier.context_in(before)),
+        ]
+        if gpus.needs_gpu(options):
+            await self._require_driver(fields, packages.torch)
         if work.budget is not None:
             await self._limit_price(fields, work, key)
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
@@ -144,54 +169,78 @@ class Launcher:
         if "type" in options or "image" in options:
             return options.get("type", "container")
         offered = {it["type"]: it["images"] for it in (await self._offer())["job_types"]}
-        if "container" in offered and (_COMMAND not in offered or _IMAGE.startswith(tuple(offered["container"]))):
+        if "container" in offered and (COMMAND not in offered or IMAGE.startswith(tuple(offered["container"]))):
             return "container"
-        if _COMMAND in offered:
-            return _COMMAND
+        if COMMAND in offered:
+            return COMMAND
         self._offered = None
         raise CiroError(
             "no_workers",
             f"no worker runs images or Python {bundle.VERSION}; their job types are: {', '.join(offered) or 'none'}",
-            f"A worker must allow the image {_IMAGE}, or join with --run-here and have this version of Python. "
+            f"A worker must allow the image {IMAGE}, or join with --run-here and have this version of Python. "
             'With type="container", the calls wait for one.',
         )
 
-    async def _shared(self, work: Work, machine: str) -> tuple[list[dict[str, Any]], gpus.Torch | None]:
+    async def _store_packages(
+        self, work: Work, own: OwnModules, machine: str, before: dict[str, Item] | None
+    ) -> tuple[bundle.Packages, object]:
+        """Also returns the stamp of the own modules, which saves a turn of another thread."""
         async with self._installing:
-            (own, stamp), prepared = await asyncio.to_thread(
-                lambda: (self._own_modules(work), self._prepare(work, machine))
-            )
-            missing = [(path, item) for path, item in prepared.files if not self._known.knows(item["sha256"])]
-            if (size := sum(item["size"] for _, item in missing)) > _LARGE_BYTES:
-                log.warning("the packages have %d MB; those that the cluster lacks are uploaded", size // 10**6)
-            async for _ in in_order((self._store_package(path, item) for path, item in missing), 4):
+            packages, stamp = await asyncio.to_thread(lambda: (self._prepare(work, own, machine), own.stamp()))
+            if before:
+                packages = await earlier.with_runner_of(self._transport, before, packages)
+            unknown = [(path, item) for path, item in packages.files if path and not self._known.knows(item["sha256"])]
+            if sum(item["size"] for _, item in unknown) > _LARGE_BYTES:
+                await self._announce([item for _, item in unknown])
+            async for _ in in_order((self._store_package(path, item) for path, item in unknown), 4):
                 pass
-        items = [{"name": ".ciro-function", **await self._known.upload(work.function)}]
-        for large in sorted(work.large, key=lambda it: it.sha256):
-            stored = await self._known.once(large.sha256, functools.partial(self._uploads.upload, large.content))
-            items.append({"name": f".ciro-{large.sha256}", **stored})
-        if own:
-            stored = await self._known.once(stamp, functools.partial(self._store_modules, own))
-            items.append({"name": ".ciro-modules", "unpack": True, **stored})
-        return items + [item for _, item in prepared.files], prepared.torch
+        return packages, stamp
 
-    async def _store_package(self, path: Path, item: dict[str, Any]) -> None:
-        async def send() -> dict[str, Any]:
+    def _prepare(self, work: Work, own: OwnModules, machine: str) -> bundle.Packages:
+        """Blocks."""
+        modules.warn_of_changes(own, self._warned)
+        if work.pool:
+            work.pool.modules.update(work.captured.modules, own.imports)
+        packages = choice.for_calls(work.captured, work.options, work.pool.modules if work.pool else (), machine)
+        for module, name in (
+            {} if "image" in work.options else choice.lacking(work.captured.modules, packages)
+        ).items():
+            self._warned.once(module, f"{work.name} uses {module}, which workers may lack: add packages=[{name!r}]")
+        return packages
+
+    async def _announce(self, items: list[Item]) -> None:
+        lacking = [it["size"] async for it, is_there in in_order(map(self._look_for, items), 4) if not is_there]
+        if sum(lacking) > _LARGE_BYTES:
+            log.warning("uploading %d MB of packages that the cluster lacks", sum(lacking) // 10**6)
+
+    async def _look_for(self, item: Item) -> tuple[Item, bool]:
+        answer = await self._transport.call("POST", f"/files/{item['sha256']}/upload", {"size": item["size"]})
+        return item, answer["stored"]
+
+    async def _store_package(self, path: Path, item: Item) -> None:
+        async def send() -> Item:
             await self._uploads.upload_known(path, item["sha256"])
             return {"sha256": item["sha256"], "size": item["size"]}
 
         await self._known.once(item["sha256"], send)
 
-    async def _store_modules(self, files: dict[Path, Path]) -> dict[str, Any]:
-        return await self._uploads.upload_file(await asyncio.to_thread(modules.pack, files))
+    async def _store_code(self, work: Work, ending: bytes, own: OwnModules, stamp: object) -> list[Item]:
+        async def send_modules() -> Item:
+            return await self._uploads.upload_file(await asyncio.to_thread(own.pack))
 
-    def _own_modules(self, work: Work) -> tuple[dict[Path, Path], object]:
-        """Their files, and the stamp of those. Blocks."""
-        files = modules.collect(work.sent, patterns_of(work.options.get("exclude", [])))
-        for name in module_state.changed(work.sent.own_modules, ["__main__", *defining_modules]) if files else []:
-            text = f"{name} was changed after its import, and workers import its module again: pass it as an argument"
-            work.sent.warn_once(name, text)
-        return files, stamp_of_files(tuple(sorted(files)), sorted(files.values()))
+        items = [{"name": ".ciro-function", **await self._known.upload(work.function + ending)}]
+        for large in sorted(work.large, key=lambda it: it.sha256):
+            stored = await self._known.once(large.sha256, functools.partial(self._uploads.upload, large.content))
+            items.append({"name": f".ciro-{large.sha256}", **stored})
+        if own.files:
+            items.append({"name": ".ciro-modules", "unpack": True, **await self._known.once(stamp, send_modules)})
+        return items
+
+    async def _store_context(self, work: Work, is_kept: bool) -> list[Item]:
+        context = context_now()
+        if work.pool:
+            context["is_executor"], context["executor_id"] = True, work.pool.id if is_kept else ""
+        return [{"name": CONTEXT, **await self._known.upload(json.dumps(context).encode())}] if context else []
 
     async def _require_driver(self, fields: dict[str, Any], torch: gpus.Torch | None) -> None:
         """The user's own requirement wins. A job that reserves nothing does not begin to reserve a GPU."""
@@ -200,25 +249,6 @@ class Launcher:
             return
         if await self._has_level(gpus.LEVEL):
             fields["resources"] = {**needed, **own}
-
-    def _prepare(self, work: Work, machine: str) -> bundle.Packages:
-        """Adds the packages that values need, such as pyarrow for a DataFrame, and names other missing ones. Blocks."""
-        wanted = packages_of(work.options)
-        if work.all_modules is not None and not work.options.keys() & {"image", "packages"} and not wanted:
-            work.all_modules.update(work.sent.modules, work.sent.modules_of_own)
-            wanted = [*sorted(set(installed.providers(work.all_modules).values()))]
-        needs_gpu = gpus.needs_gpu(work.options)
-        prepared = bundle.prepare(wanted, machine, needs_gpu)
-        if "image" in work.options:
-            return prepared
-        lacking = {it for it in work.sent.modules if it.partition(".")[0] not in prepared.modules}
-        if wanted and (needed := installed.providers(lacking & work.sent.modules_of_values)):
-            prepared = bundle.prepare([*wanted, *sorted(set(needed.values()))], machine, needs_gpu)
-        for module, name in installed.providers(lacking).items():
-            if module not in prepared.modules and module not in self._told:
-                self._told.add(module)
-                log.warning("%s uses %s, which workers may lack: add packages=[%r]", work.name, module, name)
-        return prepared
 
     async def _limit_price(self, fields: dict[str, Any], work: Work, key: str) -> None:
         price = price_within(int(await resolve_amount(work.budget, self._transport)), len(work.groups), work.options)
@@ -230,48 +260,11 @@ class Launcher:
             )
 
 
-def _digest_of(settings: Mapping[str, object]) -> bytes:
+def own_modules_of(captured: Captured, options: FunctionOptions) -> OwnModules:
+    """Blocks."""
+    return modules.collect(captured.modules, patterns_of(options.get("exclude", [])))
+
+
+def _digest_of(settings: Settings) -> bytes:
     """A kept process applies the settings once, so other settings must give other shared files."""
     return hashlib.sha256(json.dumps({**settings, "seconds": None}, sort_keys=True).encode()).digest()
-
-
-def _platform(options: FunctionOptions, kind: str) -> str:
-    is_local = kind == _COMMAND and platform.system() == "Linux"
-    return options.get("platform", platform.machine() if is_local else "x86_64")
-
-
-def _job_options(work: Work, kind: str) -> tuple[JobOptions, dict[str, object]]:
-    """The options of the jobs, and the settings of their runner."""
-    options = work.options
-    job: dict[str, Any] = {name: value for name, value in options.items() if name not in OwnOptions.__annotations__}
-    env, secrets = job.pop("env", None) or {}, job.get("secrets") or {}
-    if not isinstance(job.get("requirements"), Mapping):
-        job.pop("requirements", None)
-    if options.get("trusted"):
-        needs = job.get("requirements") or {}
-        job["requirements"] = {**needs, "workers": {**needs.get("workers", {}), "trusted": True}}
-    if kind != _COMMAND:
-        args = [f"/work/{bundle.NAME}/ciro_runner.py", "/work", "/work/outputs"]
-        # The order of a set must be the same on every worker, or a check would reject honest results.
-        job = {"image": _IMAGE, "entrypoint": "python3", **job, "args": args, "outputs": True}
-        job["env"] = {"PYTHONHASHSEED": "0", **env}
-    elif secrets:
-        # A command takes only the names that its worker lists.
-        job["secrets"] = {"FUNCTION_SECRETS": json.dumps(dict(secrets))}
-    machine = f"on {_platform(options, kind)}" if packages_of(options) else ""
-    return cast(JobOptions, {"name": work.name, **job}), {
-        "needs": f"Python {bundle.VERSION} {machine}",
-        "env": {name: str(value) for name, value in env.items()},
-        "secrets": sorted(secrets),
-        "pickles": bool(options.get("pickle_results")),
-        "writes": written.names_of(options.get("writes", [])),
-        "keeps_scalars": work.all_modules is not None,
-        "has_image": kind != _COMMAND,
-        "saves": saves(options),
-        "seconds": None if is_compared(options) else _seconds_for_calls(options.get("timeout_secs") or _TIMEOUT_SECS),
-    }
-
-
-def _seconds_for_calls(timeout: float) -> float:
-    least, most = _MARGIN_SECS
-    return float(timeout - min(max(timeout * _MARGIN, least), most, timeout / 4))

@@ -28,6 +28,7 @@ _INSTEAD = {
     **dict.fromkeys(["cpu", "cpus", "num_cpus"], 'resources={"cpus": 1}'),
     "memory": 'resources={"ram_mb": 4096}',
     "timeout": "timeout_secs",
+    **dict.fromkeys(["initializer", "initargs"], "a function with @functools.cache that each call calls first"),
     "retries": 'retry={"max_attempts": 3}',
 }
 
@@ -46,7 +47,7 @@ class OwnOptions(TypedDict, total=False):
 
 
 class FunctionOptions(OwnOptions, CommonOptions, total=False):
-    """The options of a job, and those that only [functions](../guides/functions.md#options) have."""
+    """The options of a job, and those that only [functions](functions.md#options) have."""
 
     # A file with packages, or else what a job requires of its worker.
     requirements: str | os.PathLike[str] | WorkerRequirements

@@ -17,10 +17,10 @@ from typing import Any
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
-def changed(own_modules: set[str], scripts: Iterable[str]) -> list[str]:
-    """The dotted names of the changed values in the modules below these top-level names."""
-    loaded = {name: it for name, it in list(sys.modules.items()) if name.partition(".")[0] in own_modules and it}
-    found = [f"{name}.{it}" for name, module in loaded.items() for it in _unlike_their_literals(module)]
+def changed(sources: Mapping[str, bytes], scripts: Iterable[str]) -> list[str]:
+    """The dotted names of the changed values in the modules that have these sources."""
+    loaded = {name: module for name in sources if (module := sys.modules.get(name))}
+    found = [f"{name}.{it}" for name, module in loaded.items() for it in _unlike_their_literals(module, sources[name])]
     found += [it for name in scripts if name in sys.modules for it in _assigned_in(sys.modules[name], loaded)]
     return sorted(set(found))
 
@@ -31,14 +31,14 @@ def _source_of(module: types.ModuleType) -> str:
 
 
 @functools.lru_cache(1024)
-def _parsed(source: str) -> ast.Module:
+def _parsed(source: str | bytes) -> ast.Module:
     with contextlib.suppress(SyntaxError, ValueError):
         return ast.parse(source)
     return ast.Module([], [])
 
 
-def _unlike_their_literals(module: types.ModuleType) -> Iterator[str]:
-    for path, literal in _literals(_source_of(module)).items():
+def _unlike_their_literals(module: types.ModuleType, source: bytes) -> Iterator[str]:
+    for path, literal in _literals(source).items():
         value: Any = module
         for part in path:
             value = vars(value).get(part, literal) if isinstance(value, type | types.ModuleType) else literal
@@ -61,7 +61,7 @@ def _has_code(value: object) -> bool:
 
 
 @functools.lru_cache(1024)
-def _literals(source: str) -> dict[tuple[str, ...], object]:
+def _literals(source: bytes) -> dict[tuple[str, ...], object]:
     """The variables and class attributes that get a literal, and that nothing else sets during the import."""
     tree, found = _parsed(source), dict[tuple[str, ...], object]()
     scopes = [((), tree.body), *(((it.name,), it.body) for it in tree.body if isinstance(it, ast.ClassDef))]

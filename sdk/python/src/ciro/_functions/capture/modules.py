@@ -7,45 +7,118 @@ else that lies beside the script is sent.
 
 import ast
 import contextlib
+import dataclasses
 import functools
+import hashlib
 import importlib.machinery
 import importlib.util
 import marshal
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO
 
 from ..._transport import log
 from ..._tree import Tree, is_excluded, is_ignored_by_git
 from ..._uploads import seekable
+from ..known_uploads import stamp_of_files
 from ..packages import installed
-from .pickling import Sent, defining_modules
+from ..warned import Warned
+from . import module_state
+from .pickler import defining_modules
+from .sources import Source, read, spec_of
 
 _NEVER = sys.stdlib_module_names | {"", "__main__", "ciro", "cloudpickle"}
 
 
-def collect(sent: Sent, exclude: Sequence[str]) -> dict[Path, Path]:
-    """The path of each file, by its name in the archive. Notes the modules in `sent`. Blocks."""
-    wanted = [name for name in sent.modules if name not in defining_modules or "." in name]
-    files = _collect(wanted, exclude, sent.modules_of_own)
-    sent.own_modules.update(name.parts[0].partition(".")[0] for name in files)
-    return files
+@dataclasses.dataclass(frozen=True, eq=False)
+class OwnModules:
+    """The modules as they were at one moment. Their other files are read when they are packed."""
+
+    # The path of each file, by its name in the archive.
+    files: dict[Path, Path] = dataclasses.field(default_factory=dict)
+    # The files among them that end in .py.
+    sources: dict[Path, Source] = dataclasses.field(default_factory=dict)
+    # All modules that those import.
+    imports: set[str] = dataclasses.field(default_factory=set)
+
+    @functools.cached_property
+    def top_names(self) -> set[str]:
+        return {name.parts[0].partition(".")[0] for name in self.files}
+
+    def has(self, module: str) -> bool:
+        return module.partition(".")[0] in self.top_names
+
+    def directories(self) -> set[Path]:
+        """The entries of `sys.path` that they come from."""
+        return {path.parents[len(name.parts) - 1] for name, path in self.files.items()}
+
+    def is_reloaded(self) -> bool:
+        return any(spec_of(source.module) is not source.spec for source in self.sources.values())
+
+    def is_like(self, other: "OwnModules") -> bool:
+        return (self.files, self.sources, self.imports) == (other.files, other.sources, other.imports)
+
+    def stamp(self) -> object:
+        """Changes with the archive, or is None. Blocks."""
+        texts = tuple(hashlib.sha256(it.content).digest() for _, it in sorted(self.sources.items()))
+        others = sorted(path for name, path in self.files.items() if name.suffix != ".py")
+        return stamp_of_files((tuple(sorted(self.files)), texts), others)
+
+    def pack(self) -> IO[bytes]:
+        """Blocks."""
+        with tempfile.TemporaryDirectory() as directory:
+            for name, path in self.files.items():
+                Path(directory, name).parent.mkdir(parents=True, exist_ok=True)
+                if name.suffix == ".py":
+                    _write_source(Path(directory, name), name, path, self.sources[name].content)
+                else:
+                    shutil.copy(path, Path(directory, name))
+            installed.write_metadata(list(self.files.values()), Path(directory))
+            return seekable(Tree(Path(directory), False, []))
 
 
-def pack(files: dict[Path, Path]) -> IO[bytes]:
+def collect(used: Iterable[str], exclude: Sequence[str]) -> OwnModules:
     """Blocks."""
-    with tempfile.TemporaryDirectory() as directory:
-        for name, path in files.items():
-            Path(directory, name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(path, Path(directory, name))
-            # Before Python 3.11, the bytecode of a set differs from run to run.
-            if name.suffix == ".py" and sys.version_info >= (3, 11):
-                _add_bytecode(Path(directory, name), name.as_posix())
-        installed.write_metadata(list(files.values()), Path(directory))
-        return seekable(Tree(Path(directory), False, []))
+    own, left = OwnModules(), [name for name in used if name not in defining_modules or "." in name]
+    while left:
+        module = left.pop()
+        if module in own.imports or module.partition(".")[0] in _NEVER:
+            continue
+        own.imports.add(module)
+        left.append(module.rpartition(".")[0])
+        for name, path in _files_of(module, exclude, own.files):
+            own.files[name] = path
+            if name.suffix == ".py":
+                source = own.sources[name] = read(_module_of(name), path)
+                left.extend(_imports_in(source.content, name.parent.parts))
+    return own
+
+
+def warn_of_changes(own: OwnModules, warned: Warned) -> None:
+    """Names what differs between the loaded modules and those that a worker imports. Blocks."""
+    for module in (source.module for source in own.sources.values() if source.is_edited):
+        text = f"the file of {module} was edited after its import, and workers get the new text"
+        warned.once(f"edited {module}", f"{text}: use importlib.reload({module}), or restart")
+    texts = {it.module: it.content for it in own.sources.values() if it.spec and not it.is_edited}
+    for name in module_state.changed(texts, ["__main__", *defining_modules]) if texts else []:
+        text = f"{name} was changed after its import, and workers import its module again: pass it as an argument"
+        warned.once(name, text)
+
+
+def _module_of(name: Path) -> str:
+    return ".".join(name.with_suffix("").parts).removesuffix(".__init__")
+
+
+def _write_source(to: Path, name: Path, path: Path, content: bytes) -> None:
+    to.write_bytes(content)
+    with contextlib.suppress(FileNotFoundError):
+        shutil.copymode(path, to)
+    # Before Python 3.11, the bytecode of a set differs from run to run.
+    if sys.version_info >= (3, 11):
+        _add_bytecode(to, name.as_posix())
 
 
 def _add_bytecode(path: Path, name: str) -> None:
@@ -61,28 +134,14 @@ def _add_bytecode(path: Path, name: str) -> None:
         compiled.write_bytes(importlib.util.MAGIC_NUMBER + b"\1\0\0\0" + importlib.util.source_hash(source) + code)
 
 
-def _collect(left: list[str], exclude: Sequence[str], seen: set[str]) -> dict[Path, Path]:
-    """Adds all modules that it meets to `seen`."""
-    files = dict[Path, Path]()
-    seen.clear()
-    while left:
-        module = left.pop()
-        top = module.partition(".")[0]
-        if module in seen or top in _NEVER:
+def _files_of(module: str, exclude: Sequence[str], known: Container[Path]) -> Iterator[tuple[Path, Path]]:
+    found = [*_package_files(module, exclude)] if "." not in module else []
+    for name, path in [*found, *_imported_file(module)]:
+        if name in known or is_excluded(path, _root_of(name, path), exclude):
             continue
-        seen.add(module)
-        left.append(module.rpartition(".")[0])
-        found = [*_package_files(top, exclude)] if module == top else []
-        for name, path in [*found, *_imported_file(module)]:
-            if name in files or is_excluded(path, _root_of(name, path), exclude):
-                continue
-            if (name, path) not in found and is_ignored_by_git(path):
-                log.warning(
-                    "%s is sent although git ignores it, because it is imported; .ciroignore keeps it here", path
-                )
-            files[name] = path
-            left.extend(_imports_in(path.read_bytes(), name.parent.parts) if path.suffix == ".py" else [])
-    return files
+        if (name, path) not in found and is_ignored_by_git(path):
+            log.warning("%s is sent although git ignores it, because it is imported; .ciroignore keeps it here", path)
+        yield name, path
 
 
 def _root_of(name: Path, path: Path) -> Path:

@@ -1,102 +1,60 @@
-"""Pickles a function and its arguments, and notes which modules and classes they need.
+"""Pickles a function and the arguments of its calls. If that fails, it names the variable or the argument."""
 
-The same function gives the same bytes in every process and at every place of its script, so that `key=` finds its jobs
-again. For that, sets of texts are sorted, classes have no random ids, and code has neither its file nor its first line.
-"""
-
-import collections
 import contextlib
-import copy
-import dis
 import functools
 import io
-import operator
-import re
+import pickle
 import sys
 import threading
 import types
-from collections.abc import Iterator, Mapping
-from pathlib import Path
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import cloudpickle
 
-from ..._transport import log
-from . import stand_ins
-from .large import Large, large_of
+from ..on_worker._ciro.namespaces import IS_OTHER, name_of
+from . import refusals
+from .captured import Captured
+from .large import Large
+from .lasting import CallablePickler, has_state
+from .pickler import IMMUTABLE, Pickler, defining_modules, names_in
 
-# The modules that define remote functions. They may be scripts, so a worker imports them only if other modules do.
-defining_modules: set[str] = set()
-
-_IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
-_CACHED = type(functools.cache(abs))
 _registry = threading.RLock()
-# A job can have only so many shared files. Further large values stay in its input.
-_LARGE_MAX = 32
+_UNPICKLABLE = (TypeError, pickle.PicklingError)
 
 
-class Sent:
-    """What the client knows about the code of one submission."""
+class Pickling:
+    """For the function and all arguments of one submission."""
 
     def __init__(self) -> None:
-        # The modules that the code imports or uses, and those among them that its values come from.
-        self.modules: set[str] = set()
-        self.modules_of_values: set[str] = set()
-        # The top-level names of the project's modules that were sent.
-        self.own_modules: set[str] = set()
-        # All that those import.
-        self.modules_of_own: set[str] = set()
-        self.classes: dict[type, int] = {}
-        self.classes_by_value: set[type] = set()
-        # The name of each random generator by its state, and how many calls have it in their arguments.
-        self.generators: dict[bytes, str] = {}
-        self.generators_in_calls = collections.Counter[bytes]()
-        # The local directories that get the function's files.
-        self.writes: list[Path] = []
-        # The subjects of the warnings that were given. A client shares them among its submissions.
-        self.told: set[str] = set()
-        # The real path and the lines before a function, by the name of its file on the worker.
-        self.places: dict[str, tuple[str, int]] = {}
-
-    def copy(self) -> "Sent":
-        """For another thread, while more calls are pickled."""
-        other = Sent()
-        vars(other).update({name: copy.copy(it) for name, it in vars(self).items()})
-        self.generators_in_calls.clear()
-        return other
-
-    def warn_once(self, subject: str, text: str) -> None:
-        if subject not in self.told:
-            self.told.add(subject)
-            log.warning("%s", text)
-
-    def is_own(self, kind: type) -> bool:
-        return kind in self.classes_by_value or kind.__module__.partition(".")[0] in self.own_modules
-
-    def class_named(self, module: str, name: str) -> type | None:
-        """Imports nothing."""
-        is_own = module.partition(".")[0] in self.own_modules and module in sys.modules
-        candidates = [*self.classes, vars(sys.modules[module]).get(name) if is_own else None]
-        kinds = (it for it in candidates if isinstance(it, type) and it.__module__ == module)
-        return next((it for it in kinds if name in (it.__qualname__, it.__name__)), None)
-
-
-class Pickling(Sent):
-    """For the function and all arguments of one submission."""
+        self.captured = Captured()
+        self._namespaces: dict[object, dict[str, Any]] = {}
 
     def dump_function(self, function: object) -> bytes:
         """Two pickles: the function, and the list of the functions and classes that have gone with it."""
         file = io.BytesIO()
-        with _by_value():
-            pickler = Pickler(file, self)
+        pickler = Pickler(file, self.captured)
+        with _by_value(), _naming_the_variable(function, [pickler]):
             pickler.dump(function)
             pickler.dump([helper for helper in pickler.by_value if helper is not function])
-        self.generators = _unseeded(pickler)
+        self._note([pickler])
+        return file.getvalue()
+
+    def dump_callable(self, function: object) -> bytes:
+        """For an executor. As `dump_function`, but the first pickle has the parts that `lasting.py` describes."""
+        for_each_call, file = io.BytesIO(), io.BytesIO()
+        first, second = CallablePickler(for_each_call, self.captured), Pickler(file, self.captured)
+        second.globals_ref = first.globals_ref
+        with _by_value(), _naming_the_variable(function, [first, second]):
+            first.dump(function)
+            second.dump((first.lasting, first.used_globals, for_each_call.getvalue()))
+            second.dump(list(second.by_value))
+        self._note([first, second])
         return file.getvalue()
 
     def freeze(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
         """The arguments as they are now: the caller may change them for its next call."""
-        if _IMMUTABLE.issuperset(map(type, (*args, *kwargs.values()))):
+        if IMMUTABLE.issuperset(map(type, (*args, *kwargs.values()))):
             return args, kwargs
         return self._dump_arguments(args, kwargs, None)
 
@@ -109,33 +67,92 @@ class Pickling(Sent):
 
     def _dump_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], large: list[Large] | None) -> bytes:
         file = io.BytesIO()
+        pickler = _ArgumentPickler(file, self.captured, large)
+        pickler.of_function = self._namespaces
         with _by_value():
-            pickler = Pickler(file, self, large)
-            pickler.dump((args, kwargs))
-        self.generators_in_calls.update(pickler.generators.values())
+            try:
+                pickler.dump((args, kwargs))
+            except _UNPICKLABLE as error:
+                given = [*enumerate(args, 1), *kwargs.items()]
+                name = next((name for name, value in given if not _can_pickle(value)), "")
+                raise refusals.of_argument(f"the argument {name}".strip(), error) from None
+        self.captured.generators_in_calls.update(pickler.generators.values())
         return file.getvalue()
+
+    def _note(self, picklers: list[Pickler]) -> None:
+        self.captured.generators = _unseeded(picklers)
+        self._namespaces = {name: it for pickler in reversed(picklers) for name, it in pickler.namespaces.items()}
+
+
+class _ArgumentPickler(Pickler):
+    """A worker gives the functions in arguments the globals of the call's function, unless those are marked."""
+
+    of_function: dict[object, dict[str, Any]]
+
+    def _on_function(self, function: types.FunctionType, namespace: dict[str, Any], state: dict[str, Any]) -> None:
+        if self.of_function.get(name_of(namespace), function.__globals__) is not function.__globals__:
+            namespace[IS_OTHER] = True
 
 
 def plain_state_of(function: object) -> object:
     """All that decides on the pickle of a function that uses only modules and constants. None for other functions."""
-    if not isinstance(function, types.FunctionType):
+    if not isinstance(function, types.FunctionType) or has_state(function):
         return None
-    if function.__closure__ or function.__defaults__ or function.__kwdefaults__ or vars(function):
-        return None
-    used = [function.__globals__.get(name) for name in _names_in(function.__code__)]
-    if not all(type(it) in _IMMUTABLE or type(it) is types.ModuleType for it in used):
+    used = [function.__globals__.get(name) for name in names_in(function.__code__)]
+    if not all(type(it) in IMMUTABLE or type(it) is types.ModuleType for it in used):
         return None
     # 1, 1.0 and True are equal, as are 0.0 and -0.0. The values keep the ids in use.
     return function, function.__code__, tuple(map(id, used)), tuple(used)
 
 
-def _unseeded(pickler: "Pickler") -> dict[bytes, str]:
+def _functions_of(picklers: list[Pickler]) -> list[types.FunctionType]:
+    return [it for pickler in picklers for it in pickler.by_value if isinstance(it, types.FunctionType)]
+
+
+def _unseeded(picklers: list[Pickler]) -> dict[bytes, str]:
     """The generators that have gone with a function, unless it seeds any."""
-    functions = [it for it in pickler.by_value if isinstance(it, types.FunctionType)] if pickler.generators else []
-    if any("seed" in _names_in(function.__code__) for function in functions):
+    generators = {number: state for pickler in picklers for number, state in pickler.generators.items()}
+    functions = _functions_of(picklers) if generators else []
+    if any("seed" in names_in(function.__code__) for function in functions):
         return {}
     names = {id(value): name for function in functions for name, value in function.__globals__.items()}
-    return {state: names.get(number, "of the function") for number, state in pickler.generators.items()}
+    return {state: names.get(number, "of the function") for number, state in generators.items()}
+
+
+@contextlib.contextmanager
+def _naming_the_variable(function: object, picklers: list[Pickler]) -> Iterator[None]:
+    try:
+        yield
+    except _UNPICKLABLE as error:
+        for name, value in _variables_of([*reversed(_functions_of(picklers)), function]):
+            if not isinstance(value, types.FunctionType | type) and not _can_pickle(value):
+                raise refusals.of_variable(name, value, error) from None
+        raise
+
+
+def _variables_of(callables: Iterable[object]) -> Iterator[tuple[str, object]]:
+    for it in callables:
+        if isinstance(it, types.FunctionType):
+            yield from ((name, it.__globals__.get(name)) for name in names_in(it.__code__))
+            cells = zip(it.__code__.co_freevars, it.__closure__ or (), strict=True)
+            yield from ((name, cell.cell_contents) for name, cell in cells if cell != types.CellType())
+        elif isinstance(it, functools.partial):
+            yield from _variables_of([it.func])
+            yield from (
+                (f"the argument {name}", value) for name, value in [*enumerate(it.args, 1), *it.keywords.items()]
+            )
+        else:
+            bound = getattr(it, "__self__", it)
+            yield from ((f"self.{name}", value) for name, value in getattr(bound, "__dict__", {}).items())
+            yield f"this {type(bound).__name__}", bound
+
+
+def _can_pickle(value: object) -> bool:
+    try:
+        Pickler(io.BytesIO(), Captured()).dump(value)
+    except _UNPICKLABLE:
+        return False
+    return True
 
 
 @contextlib.contextmanager
@@ -147,143 +164,3 @@ def _by_value() -> Iterator[None]:
                 cloudpickle.register_pickle_by_value(module)
                 undo.callback(cloudpickle.unregister_pickle_by_value, module)
         yield
-
-
-class _Call:
-    """Is unpickled as the result of a call."""
-
-    def __init__(self, function: object, *args: object) -> None:
-        self._reduced = function, args
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._reduced
-
-
-class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, file: io.BytesIO, sent: Sent, large: list[Large] | None = None) -> None:
-        super().__init__(file)
-        self._sent, self.by_value, self._large = sent, list[object](), large
-        # The state of each random generator, by its id.
-        self.generators: dict[int, bytes] = {}
-        # Each value is kept beside its name, so that no other gets its id.
-        self._named: dict[int, tuple[object, object]] = {}
-
-    def persistent_id(self, value: Any) -> object:
-        if known := self._named.get(id(value)):
-            return known[0]
-        name: object
-        if type(value) in (set, frozenset) and _IMMUTABLE.issuperset(map(type, value)):
-            name = len(self._named), type(value), sorted(value, key=repr)
-        elif self._large is not None and len(self._large) < _LARGE_MAX and (large := large_of(value)):
-            self._large.append(large)
-            self._sent.modules.add(type(value).__module__)
-            name = len(self._named), None, large.sha256
-        else:
-            return None
-        self._named[id(value)] = name, value
-        return name
-
-    def reducer_override(self, value: Any) -> Any:
-        if (stand_in := stand_ins.reduce(value)) is not NotImplemented:
-            return stand_in
-        if state := stand_ins.state_of_generator(value):
-            self.generators[id(value)] = state
-        if isinstance(value, types.CodeType):
-            return self._reduce_code(value)
-        if isinstance(value, functools.cached_property):
-            # Before Python 3.12 it has a lock.
-            return type(value), (value.func,), {"attrname": value.attrname}
-        if isinstance(value, types.ModuleType):
-            self._sent.modules.add(value.__name__)
-        elif isinstance(module := getattr(value, "__module__", None), str):
-            self._sent.modules.add(module)
-            self._sent.modules_of_values.add(module)
-        reduced = _reduce_cached(value) if isinstance(value, _CACHED) else super().reducer_override(value)
-        number = self._sent.classes.setdefault(value, len(self._sent.classes)) if isinstance(value, type) else None
-        if reduced is NotImplemented or not isinstance(value, type | types.FunctionType | _CACHED):
-            return reduced
-        self.by_value.append(value)
-        if isinstance(value, type):
-            self._sent.classes_by_value.add(value)
-        if isinstance(value, types.FunctionType):
-            _add_submodules(value, reduced[2][1])
-        return reduced if number is None else _without_chance(reduced, number)
-
-    def _reduce_code(self, code: types.CodeType) -> Any:
-        if code.co_filename not in self._sent.places:
-            self._sent.modules.update(_imports_in(code))
-            code = _moved(code, self._file_name_for(code), code.co_firstlineno - 1)
-        make, args = self.dispatch_table[types.CodeType](code)
-        # cloudpickle 3.1.3 replaces the name.
-        return make, tuple(code.co_filename if type(it) is str and it == "<dynamic-code>" else it for it in args)
-
-    def _file_name_for(self, code: types.CodeType) -> str:
-        place, name = (code.co_filename, code.co_firstlineno - 1), f"<{code.co_name.strip('<>')}>"
-        while self._sent.places.setdefault(name, place) != place:
-            name = name[:-1] + "'>"
-        return name
-
-
-def _reduce_cached(cached: Any) -> Any:
-    """The worker gets a cached function of the script with an empty cache."""
-    is_importable = getattr(sys.modules.get(cached.__module__), cached.__qualname__.partition(".")[0], None) is not None
-    if is_importable and cached.__module__ not in {"__main__", *defining_modules} and "<" not in cached.__qualname__:
-        return NotImplemented
-    parameters = cached.cache_parameters()
-    decorator = _Call(functools.lru_cache, parameters["maxsize"], parameters["typed"])
-    return operator.methodcaller("__call__", cached.__wrapped__), (decorator,)
-
-
-def _add_submodules(function: types.FunctionType, state: dict[str, Any]) -> None:
-    """cloudpickle imports `a.b` for a function that uses `a.b.c`, but not if it does so only in inner code."""
-    cells = [cell for cell in function.__closure__ or () if cell != types.CellType()]
-    used = [*state["__globals__"].values(), *(cell.cell_contents for cell in cells)]
-    names = set(_names_in(function.__code__))
-    found = {module.__name__: module for it in used for module in _submodules(it, names)}
-    known = state["_cloudpickle_submodules"]
-    known += [found[name] for name in sorted(found) if found[name] not in known]
-
-
-def _submodules(package: object, names: set[str]) -> Iterator[types.ModuleType]:
-    """The imported modules below a package that these attribute names lead to."""
-    for name in names if isinstance(package, types.ModuleType) else ():
-        path = f"{vars(package).get('__name__')}.{name}"
-        if (module := sys.modules.get(path)) and module.__name__ == path:
-            yield module
-            yield from _submodules(module, names)
-
-
-def _names_in(code: types.CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            yield from _names_in(constant)
-
-
-def _without_chance(reduced: Any, number: int) -> Any:
-    """A class without its random id, and without its place in the script."""
-    args = (f"class-{number}" if isinstance(it, str) and re.fullmatch("[0-9a-f]{32}", it) else it for it in reduced[1])
-    for state in reduced[2:3]:
-        state[0].pop("__firstlineno__", None)
-    return reduced[0], tuple(args), *reduced[2:]
-
-
-def _moved(code: types.CodeType, file_name: str, lines: int) -> types.CodeType:
-    inner = (_moved(it, file_name, lines) if isinstance(it, types.CodeType) else it for it in code.co_consts)
-    first = max(code.co_firstlineno - lines, 1)
-    return code.replace(co_filename=file_name, co_firstlineno=first, co_consts=tuple(inner))
-
-
-@functools.lru_cache(1024)
-def _imports_in(code: types.CodeType) -> frozenset[str]:
-    """The modules that code and its inner functions may import. `from a import b` gives `a` and `a.b`.
-
-    An executor pickles its function for each call, and reading the bytecode would take half of that time.
-    """
-    module, found = "", set[str]()
-    for step in dis.get_instructions(code):
-        if step.opname == "IMPORT_NAME":
-            found.add(module := step.argval)
-        elif step.opname == "IMPORT_FROM":
-            found.add(f"{module}.{step.argval}")
-    return frozenset(found).union(*(_imports_in(it) for it in code.co_consts if isinstance(it, types.CodeType)))

@@ -1,4 +1,4 @@
-"""The values that a worker must replace with its own: the generators of libraries, and the paths of Windows."""
+"""The values that a worker replaces with its own: the environment, libraries' generators, and Windows paths."""
 
 import hashlib
 import importlib
@@ -12,14 +12,14 @@ import sys
 from typing import Any
 
 # `from random import random` is a method of the first.
-_GLOBAL_GENERATORS = [("random", "_inst"), ("numpy.random.mtrand", "_rand")]
+_OF_PROCESS = [("random", "_inst"), ("numpy.random.mtrand", "_rand"), ("os", "environ"), ("os", "environb")]
 _GENERATORS = [("random", "Random"), ("numpy.random", "Generator"), ("numpy.random", "RandomState")]
 _WINDOWS_NAMES = {id(it): name for name, it in vars(ntpath).items() if callable(it) and hasattr(posixpath, name)}
 
 
 def reduce(value: object) -> Any:
     """NotImplemented for any other value."""
-    for module, name in _GLOBAL_GENERATORS:
+    for module, name in _OF_PROCESS:
         if module in sys.modules and value is vars(sys.modules[module]).get(name):
             return getattr, (sys.modules[module], name)
     return _reduce_of_windows(value) if os.name == "nt" else NotImplemented

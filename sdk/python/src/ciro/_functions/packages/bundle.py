@@ -39,7 +39,8 @@ _SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
 
 class Packages(NamedTuple):
     # The items of `shared`, each with its file in the user's cache.
-    files: list[tuple[Path, dict[str, Any]]]
+    # The archive comes first. An earlier one may exist only in the cluster.
+    files: list[tuple[Path | None, dict[str, Any]]]
     # The names of the top-level modules.
     modules: list[str]
     torch: gpus.Torch | None
@@ -62,6 +63,14 @@ def prepare(packages: Sequence[str | os.PathLike[str]], platform: str, needs_gpu
     return Packages([(home / item["sha256"], item) for item in items], modules, torch)
 
 
+def find_cached(sha256: str) -> Path | None:
+    return next(_cache().glob(f"*/{sha256}"), None) if sha256.isalnum() else None
+
+
+def _cache() -> Path:
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
+
+
 def _advice_on(message: str) -> str:
     if "index-strategy" in message:
         return (
@@ -81,7 +90,7 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
 
     Returns the directory, and whether PyTorch's variant is pinned.
     """
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
+    cache = _cache()
     uv = Uv(wanted.directory()) if wanted else None
     sources = [sorted(wanted.lines), wanted.options(), wanted.stamp, uv and uv.stamp, platform, VERSION, _CACHE_FORMAT]
     choice = list[Any]()
@@ -92,7 +101,9 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
                 (draft / "choice").write_text(json.dumps(Resolver(wanted, uv, platform, needs_gpu, draft).resolve()))
                 (draft / "choice").replace(chosen)
         choice = json.loads(chosen.read_text())
-    home = cache / _key(sources, choice, cloudpickle.__version__, _runner_digest())
+    # The names and versions of packages from an index are in the choice, whichever of them were asked for.
+    others = [line for line in sorted(wanted.lines) if not re.fullmatch(r"\w[\w.-]*(\[.*\])?(==[\w.+!]+)?", line)]
+    home = cache / _key([others, *sources[1:]], choice, cloudpickle.__version__, _runner_digest())
     if not home.exists():
         with _draft_in(cache) as draft:
             if uv:

@@ -90,7 +90,7 @@ class Requirements:
             value = urllib.parse.unquote(local[2])
         if line == "--pre":
             self.allows_prereleases = True
-        elif "://" in value or (not option and not _is_file(value.partition("[")[0])):
+        elif "://" in value or (not option and not _names_file(value.partition("[")[0], origin)):
             self.lines.append(line)
             self.origins[line] = origin
         elif option in ("-f", "--find-links"):
@@ -142,6 +142,12 @@ class Requirements:
 def _is_file(text: str) -> bool:
     is_package = text.lower() == _NO_FILE or installed.normalized(text) in installed.everything()
     return bool(_FILE.fullmatch(text) or re.match(r"\.{1,2}\\|[A-Za-z]:[\\/]", text)) and not is_package
+
+
+def _names_file(text: str, origin: str) -> bool:
+    """In a file of requirements, pip takes a line such as `name.toml` for a package, and `-r` names a file."""
+    is_name = bool(origin and re.fullmatch(r"\w[\w.-]*\.(toml|ya?ml|cfg|lock)", text)) and not os.path.exists(text)
+    return _is_file(text) and not is_name
 
 
 def _has_setup(directory: Path) -> bool:

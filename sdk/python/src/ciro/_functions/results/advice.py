@@ -2,23 +2,36 @@
 
 import re
 
+MODELS = (
+    'Call snapshot_download(NAME, local_dir="model") here, pass shared={"model": Path("model")}, and load it from '
+    '"model" in a function with @functools.cache.'
+)
 _BY_CODE = {
     "timeout": "timeout_secs counts for all calls of a job together: raise it, or lower batch.",
     "cancelled": "The same key gives the same jobs. The map's repeat_failed() runs these calls again.",
     "out_of_memory": 'Reserve more memory, such as resources={"ram_mb": 4096}.',
+}
+# These also count in the exceptions that have caused the last one.
+_BY_TRACEBACK = {
+    r"LocalEntryNotFoundError|couldn't connect to 'https://huggingface": f"A container has no network. {MODELS}",
+    r"name resolution|Name or service not known|Network is unreachable": (
+        "A container has no network. Pass the data in shared=, as a Path or a ciro.Url."
+    ),
 }
 _BY_SUMMARY = {
     r"^ModuleNotFoundError": "Name its package in packages=[…] or in the file of requirements=.",
     r"Failed to find C compiler|InvalidCxxCompiler": 'The default image has no compiler: pass image="python:3.X".',
     r"cannot open shared object file": "The image lacks a system library: pass an image= that has it.",
     r"'function' object has no attribute '(remote|submit|map)'": "Jobs cannot start jobs: call the function directly.",
-    r"name resolution|Name or service not known|Network is unreachable": (
-        "A container has no network. Pass the data in shared=, as a Path or a ciro.Url."
-    ),
+    r"^bdb.BdbQuit": "A worker has no terminal for breakpoint(). Call the function directly to debug it here.",
     r"^FileNotFoundError": "A worker does not have your files, unless you pass them in shared= or files=.",
 }
 
 
-def advice_on(code: str, summary: str) -> str:
+def advice_on(code: str, summary: str = "", traceback: str = "") -> str:
     """Empty if nothing is known."""
-    return _BY_CODE.get(code) or next((text for sign, text in _BY_SUMMARY.items() if re.search(sign, summary)), "")
+    return _BY_CODE.get(code) or _first(_BY_TRACEBACK, traceback) or _first(_BY_SUMMARY, summary)
+
+
+def _first(advice: dict[str, str], text: str) -> str:
+    return next((words for sign, words in advice.items() if re.search(sign, text)), "")

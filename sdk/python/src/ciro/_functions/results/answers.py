@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import IO, Any
 
 from ..._errors import VerificationError
-from ..capture.pickling import Sent
-from . import remote_errors, written
+from . import notes, remote_errors, written
 from .decoding import Decoder
+from .origin import Origin
 from .remote_errors import printable
 
 # Parsed JSON takes many times the memory of its text.
@@ -28,23 +28,23 @@ def too_large(job_id: str, what: str) -> VerificationError:
 
 
 def read(
-    archive: IO[bytes], job_id: str, calls: int | None, max_bytes: int, may_unpickle: bool, sent: Sent | None = None
+    archive: IO[bytes], job_id: str, calls: int | None, max_bytes: int, may_unpickle: bool, origin: Origin | None = None
 ) -> list[Any]:
-    """The value or the RemoteError of each call. `calls` and `sent` are None for fetched calls. Blocks."""
+    """The value or the RemoteError of each call. `calls` and `origin` are None for fetched calls. Blocks."""
     try:
         with tarfile.open(fileobj=archive, mode="r:") as tar:
             if (size := tar.getmember(".ciro-bytes").size) > max_bytes:
                 raise too_large(job_id, f"{size} bytes")
-            decoder = Decoder(_member(tar, ".ciro-bytes"), may_unpickle, sent)
+            decoder = Decoder(_member(tar, ".ciro-bytes"), may_unpickle, origin)
             results = json.loads(_text(tar, ".ciro-results", job_id, max_bytes), object_hook=decoder.decode)
             if type(results) is not list or len(results) != (calls or len(results) or 1):
                 raise ValueError(f"it does not answer {calls} calls")
             outcomes = [
-                it["value"] if "value" in it else remote_errors.rebuild(job_id, sent, *it["error"]) for it in results
+                it["value"] if "value" in it else remote_errors.rebuild(job_id, origin, *it["error"]) for it in results
             ]
-            if sent and ".ciro-files" in tar.getnames():
+            if origin and ".ciro-files" in tar.getnames():
                 _take_files(
-                    sent, **json.loads(_text(tar, ".ciro-files", job_id, max_bytes), object_hook=decoder.decode)
+                    origin, **json.loads(_text(tar, ".ciro-files", job_id, max_bytes), object_hook=decoder.decode)
                 )
         return outcomes
     except (VerificationError, ImportError):
@@ -68,13 +68,10 @@ def _text(tar: tarfile.TarFile, name: str, job_id: str, max_bytes: int) -> bytes
     return text
 
 
-def _take_files(sent: Sent, copies: list[Any], left: list[str]) -> None:
-    """`copies` are those of the directories that the function may write, and `left` names other files."""
-    for copy, directory in zip(copies, sent.writes, strict=True):
+def _take_files(origin: Origin, copies: list[Any], **others: Any) -> None:
+    """`copies` are those of the directories that the function may write."""
+    notes.warn(origin, others)
+    for copy, directory in zip(copies, origin.writes, strict=True):
         if not isinstance(copy, Path) or not copy.is_dir():
             raise ValueError(f"it has no copy of {directory}")
         written.move(copy, directory)
-    if left:
-        names = ", ".join(printable(name[:200]) for name in left[:5])
-        advice = 'return their Path, or name their directory in writes=["…"]'
-        sent.warn_once("left", f"the function has written files that stay on the worker, such as {names}: {advice}")

@@ -24,8 +24,8 @@ from pathlib import Path
 from typing import IO, Any
 
 from ..._errors import VerificationError
-from ..capture.pickling import Sent
 from . import own_classes
+from .origin import Origin
 from .remote_errors import printable
 
 _FILES_MAX = 10_000
@@ -55,10 +55,10 @@ class _Unpickler(pickle.Unpickler):
 
 
 class Decoder:
-    """Without `sent`, no class is known: a dataclass becomes a dict, and a member of an enum its name."""
+    """Without `origin`, no class is known: a dataclass becomes a dict, and a member of an enum its name."""
 
-    def __init__(self, file: IO[bytes], may_unpickle: bool, sent: Sent | None) -> None:
-        self._file, self._may_unpickle, self._sent = file, may_unpickle, sent
+    def __init__(self, file: IO[bytes], may_unpickle: bool, origin: Origin | None) -> None:
+        self._file, self._may_unpickle, self._origin = file, may_unpickle, origin
         self._left, self._files_left = file.seek(0, io.SEEK_END), _FILES_MAX
         file.seek(0)
 
@@ -103,7 +103,7 @@ class Decoder:
                 return self._directory(self._new_path(name), entries)
             case ["object", str(module), str(name), content, dict(attributes)]:
                 return self._object(module, name, content, attributes)
-            case ["object", str(module), str(name), dict() | str() as content] if self._sent is None:
+            case ["object", str(module), str(name), dict() | str() as content] if self._origin is None:
                 return content
             case ["pickle", int(size)] if self._may_unpickle:
                 return _Unpickler(io.BytesIO(self._take(size))).load()
@@ -154,19 +154,19 @@ class Decoder:
     def _object(self, module: str, name: str, content: Any, attributes: dict[str, Any]) -> object:
         """A class that only the worker has made or imported is not rebuilt."""
         plain = attributes if content is None else content
-        if self._sent is None:
+        if self._origin is None:
             return plain
-        kind = self._sent.class_named(module, name)
-        if kind is None and (module.partition(".")[0] in self._sent.own_modules or "<locals>" in name):
+        kind = self._origin.class_named(module, name)
+        if kind is None and (self._origin.modules.has(module) or "<locals>" in name):
             return self._instead(f"{module}.{name}", plain)
-        if kind is None or not self._sent.is_own(kind):
+        if kind is None or not self._origin.is_own(kind):
             raise ValueError("it names a class that this client has not sent")
         return own_classes.rebuild(kind, content, attributes)
 
     def _instead(self, name: str, content: object) -> object:
-        if self._sent:
+        if self._origin:
             name, plain = printable(name[:100]), type(content).__name__
-            self._sent.warn_once(name, f"the function has returned a {name}, which arrives as a plain {plain}")
+            self._origin.warned.once(name, f"the function has returned a {name}, which arrives as a plain {plain}")
         return content
 
 

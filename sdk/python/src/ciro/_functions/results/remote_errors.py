@@ -17,8 +17,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from ..._errors import CiroError, RemoteError
-from ..capture.pickling import Sent
 from .advice import advice_on
+from .origin import Origin
 
 # The ends of calls that are no exceptions.
 _CODES = {f"ciro.{code}": code for code in ("crash", "timeout", "python_version")}
@@ -35,24 +35,25 @@ def printable(text: str) -> str:
 
 
 def rebuild(
-    job_id: str, sent: Sent | None, classes: list[str], summary: str, traceback: str, state: Any = None
+    job_id: str, origin: Origin | None, classes: list[str], summary: str, traceback: str, state: Any = None
 ) -> RemoteError:
     """`classes` are `module:name`, from the exception's own to the most general. `state` has args and attributes."""
     code, summary = _CODES.get(classes[0], "exception"), printable(summary[:_TEXT_MAX])
-    error = next(_instances(classes[:_CLASSES_MAX], sent), None) or RemoteError(code, summary)
+    error = next(_instances(classes[:_CLASSES_MAX], origin), None) or RemoteError(code, summary)
     args, attributes = state or ([summary], {})
     error.args = tuple(args)
     for name, value in attributes.items():
         _set_attribute(error, name, value)
-    traceback = _FRAME.sub(lambda frame: _at_home(frame, sent), printable(traceback[:_TEXT_MAX]))
-    vars(error).update(code=code, detail=summary, hint=advice_on(code, summary), job_id=job_id, traceback=traceback)
+    traceback = _FRAME.sub(lambda frame: _at_home(frame, origin), printable(traceback[:_TEXT_MAX]))
+    hint = advice_on(code, summary, traceback)
+    vars(error).update(code=code, detail=summary, hint=hint, job_id=job_id, traceback=traceback)
     return error
 
 
-def _instances(classes: list[str], sent: Sent | None) -> Iterator[RemoteError]:
+def _instances(classes: list[str], origin: Origin | None) -> Iterator[RemoteError]:
     # The results of version 0.4.0 have no modules.
     for module, _, name in (it.partition(":") if ":" in it else ("builtins", "", it) for it in classes):
-        kind = (sent and sent.class_named(module, name)) or _imported(module, name)
+        kind = (origin and origin.class_named(module, name)) or _imported(module, name)
         if isinstance(kind, type) and _is_harmless(kind):
             # Some classes cannot be derived from, and some need arguments.
             with contextlib.suppress(TypeError):
@@ -90,11 +91,11 @@ def _set_attribute(error: RemoteError, name: str, value: object) -> None:
         vars(error)[name] = value
 
 
-def _at_home(frame: re.Match[str], sent: Sent | None) -> str:
+def _at_home(frame: re.Match[str], origin: Origin | None) -> str:
     """The worker does not know where a function stands in its script or notebook."""
-    if sent is None or frame[2] not in sent.places:
+    if origin is None or frame[2] not in origin.captured.places:
         return frame[0]
-    path, lines_before = sent.places[frame[2]]
+    path, lines_before = origin.captured.places[frame[2]]
     number = int(frame[3]) + lines_before
     head = f'{frame[1]}  File "{os.path.basename(path)}", line {number}, {frame[4]}'
     line = linecache.getline(path, number).strip()

@@ -4,28 +4,12 @@ from __future__ import annotations
 
 import collections
 import os
-import pickle
 import sys
 import types
 from collections.abc import Callable
 from typing import IO, Any
 
-
-class ResultPickler(pickle.Pickler):
-    """Names the client's own classes, which may not be importable here."""
-
-    def persistent_id(self, value: object) -> tuple[str, str] | None:
-        if isinstance(value, type) and is_own(value) and "<locals>" not in value.__qualname__:
-            return value.__module__, value.__qualname__
-        return None
-
-
-def is_own(kind: type) -> bool:
-    """Whether the class is of the client's script or project, and not of a library."""
-    module = sys.modules.get(kind.__module__)
-    return (
-        module is None or module.__name__ == "__main__" or "/.ciro-modules/" in (getattr(module, "__file__", "") or "")
-    )
+from .own_code import is_own
 
 
 def is_a(value: object, module: str, *names: str) -> bool:
@@ -102,6 +86,8 @@ class Encoder:
         )
 
     def pickled(self, value: object) -> object:
+        from .result_pickler import ResultPickler
+
         return self._written("pickle", lambda file: ResultPickler(file).dump(value))
 
     def directory(self, path: str) -> object:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+from typing import Any
 
 RESULTS = ".ciro-results"
 BYTES = ".ciro-bytes"
@@ -19,7 +20,7 @@ class Journal:
     def __init__(self, directory: str) -> None:
         self._lines = open(f"{directory}/{RESULTS}", "a+b", buffering=0)
         self.bytes, self._size = open(f"{directory}/{BYTES}", "w+b"), 0
-        self._left = f"{directory}/{FILES}"
+        self._notes = f"{directory}/{FILES}"
         self._to_json = json.JSONEncoder(separators=(",", ":")).encode
 
     def add(self, result: object) -> None:
@@ -44,7 +45,7 @@ class Journal:
         self._lines.truncate(0)
         self.results()
         with contextlib.suppress(FileNotFoundError):
-            os.remove(self._left)
+            os.remove(self._notes)
 
     def has_results(self) -> bool:
         return os.fstat(self._lines.fileno()).st_size > 0
@@ -59,17 +60,18 @@ class Journal:
         self.drop_bytes()
         return [result for _, _, result in lines]
 
-    def note_left_files(self, names: list[str]) -> None:
-        if names:
-            with open(self._left, "w") as file:
-                json.dump(names, file)
+    def write_notes(self, notes: dict[str, object]) -> None:
+        """What the client may warn of."""
+        if any(notes.values()):
+            with open(self._notes, "w") as file:
+                json.dump({name: it for name, it in notes.items() if it}, file)
 
-    def left_files(self) -> list[str]:
+    def notes(self) -> dict[str, Any]:
         try:
-            with open(self._left) as file:
-                return list(json.load(file))
+            with open(self._notes) as file:
+                return dict(json.load(file))
         except (FileNotFoundError, ValueError):
-            return []
+            return {}
 
     def texts(self, results: list[bytes], files: object) -> dict[str, bytes]:
         """The files of the result other than the bytes."""

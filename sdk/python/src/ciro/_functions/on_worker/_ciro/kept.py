@@ -1,6 +1,7 @@
 """Serves one job after another, by the protocol in docs/reference/warm.md.
 
-The calls run in one child, whose global variables stay from job to job. A new child replaces one that has crashed.
+The calls run in one child, whose global variables stay from job to job. A new child replaces one that has crashed. A
+child whose job has left threads at work, or has closed its output, exits as a program does, and the job waits for that.
 
 Invariant: a job whose result has files is the last one, because the worker reads them only after this process's end.
 """
@@ -10,12 +11,12 @@ from __future__ import annotations
 import contextlib
 import os
 import pickle
-import select
+import socket
 import sys
 from collections.abc import Callable, Iterator
 from typing import IO, Any, NamedTuple
 
-from . import supervisor, tar
+from . import leftovers, prints, supervisor, tar
 
 # How often the parent looks whether the child has ended. The child's own children may keep its pipe open.
 POLL_SECS = 0.1
@@ -76,32 +77,41 @@ def parts_of(file: IO[bytes]) -> Iterator[bytes]:
 class Child:
     """A process that passes each order to `serve`. It writes a byte when it begins one, and another when it is done."""
 
-    def __init__(self, serve: Callable[[Any], None], worker: Worker) -> None:
+    def __init__(self, serve: Callable[[Any], None], worker: Worker, relay: prints.Relay) -> None:
         (orders, to_child), (self._steps, to_parent) = os.pipe(), os.pipe()
+        self._relay, (self._pipes, pipes) = relay, socket.socketpair()
 
         def run() -> None:
             worker.close()
             os.close(to_child)
             os.close(self._steps)
-            take_orders(open(orders, "rb"), to_parent, serve)
+            self._pipes.close()
+            with pipes, open(orders, "rb") as file:
+                take_orders(file, pipes, to_parent, serve)
 
         self.pid = supervisor.fork(run)
         self._exit_code: int | None = None
         os.close(orders)
         os.close(to_parent)
+        pipes.close()
         self._orders = open(to_child, "wb")
 
     def begin(self, order: object) -> bool:
         """False if the child has ended before."""
-        with contextlib.suppress(BrokenPipeError):
+        pipe = self._relay.open()
+        with contextlib.suppress(ConnectionError):
             if self._exit_code is None:
+                socket.send_fds(self._pipes, [b"p"], [pipe])
                 pickle.dump(order, self._orders)
                 self._orders.flush()
+        os.close(pipe)
         return self._has_stepped()
 
     def wait(self) -> int:
         """Returns 0 when the order is done, or else the exit code."""
-        return 0 if self._has_stepped() else self._exit_code or 0
+        is_done = self._has_stepped()
+        self._relay.close()
+        return 0 if is_done else self._exit_code or 0
 
     def end(self) -> None:
         """Lets the child exit as a program does, so that its files are complete."""
@@ -111,10 +121,11 @@ class Child:
             self._orders.close()
         self._reap(0)
         os.close(self._steps)
+        self._pipes.close()
 
     def _has_stepped(self) -> bool:
         while self._exit_code is None:
-            if not select.select([self._steps], [], [], POLL_SECS)[0]:
+            if not self._relay.wait_for(self._steps, POLL_SECS):
                 self._reap(os.WNOHANG)
             elif os.read(self._steps, 1):
                 return True
@@ -127,17 +138,15 @@ class Child:
             self._exit_code = os.waitstatus_to_exitcode(ended[1])
 
 
-def take_orders(orders: IO[bytes], steps: int, serve: Callable[[Any], None]) -> None:
+def take_orders(orders: IO[bytes], pipes: socket.socket, steps: int, serve: Callable[[Any], None]) -> None:
     process = os.getpid()
     while orders.peek(1) and (order := pickle.load(orders)):  # type: ignore[attr-defined]
-        os.write(steps, b"b")
-        serve(order)
-        # The function may have forked, and this is its child.
-        if os.getpid() != process:
-            return
-        for stream in (sys.stdout, sys.stderr):
-            with contextlib.suppress(ValueError, AttributeError):
-                stream.flush()
+        with prints.sent_to(socket.recv_fds(pipes, 1, 1)[1][0]):
+            os.write(steps, b"b")
+            serve(order)
+            # The function may have forked, and this is its child.
+            if os.getpid() != process or leftovers.has_closed_streams() or leftovers.has_working_threads():
+                sys.exit()
         os.write(steps, b"d")
 
 
@@ -145,13 +154,13 @@ class Children:
     """Keeps one child alive."""
 
     def __init__(self, serve: Callable[[Any], None], worker: Worker) -> None:
-        self._serve, self._worker = serve, worker
+        self._serve, self._worker, self._relay = serve, worker, prints.Relay()
         self._child: Child | None = None
 
     def begin(self, order: object) -> Child:
         if not (self._child and self._child.begin(order)):
             self.end()
-            self._child = Child(self._serve, self._worker)
+            self._child = Child(self._serve, self._worker, self._relay)
             self._child.begin(order)
         return self._child
 

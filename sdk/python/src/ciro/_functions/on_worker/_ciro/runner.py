@@ -2,8 +2,8 @@
 
 The result is two files in OUTPUTS. `.ciro-results` is a JSON list with `{"value": …}` or `{"error": …}` for each call.
 An object with the key "$" stands for a value that JSON does not have. The bytes of such values are in `.ciro-bytes`,
-in their order. `.ciro-files` has the directories of `writes=`, and names other files that were written. No file has
-a time or a path of this machine, so equal calls give equal bytes.
+in their order. `.ciro-files` has the directories of `writes=`, and the notes for the client's warnings. A result that
+is compared has no notes, and no time or path of this machine, so equal calls give equal bytes.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from . import left_files, loading
 from .encoding import Encoder
 from .failures import Describer
 from .journal import BYTES, FILES, RESULTS, Journal
+from .missed import Missed, has_downloaded_model
+from .settings import Settings
 from .supervisor import Forked, Running, supervise
 
 # A worker stores a last checkpoint of outputs that have this file.
@@ -49,7 +51,7 @@ def main(files: str, outputs: str) -> None:
         os._exit(0)
 
 
-def run_in_child(start: Callable[[int], Running], count: int, settings: Any, journal: Journal) -> None:
+def run_in_child(start: Callable[[int], Running], count: int, settings: Settings, journal: Journal) -> None:
     if mismatch := wrong_python(settings):
         for _ in range(count):
             journal.add_failure("python_version", mismatch)
@@ -92,15 +94,16 @@ def serve_jobs(files: str, outputs: str) -> None:
     children.end()
 
 
-def written_files(settings: Any, journal: Journal) -> object:
+def written_files(settings: Settings, journal: Journal) -> object:
     """None if there are none."""
     encoder = Encoder(journal.bytes, False)
     copies = [encoder.directory(name) for name in settings["writes"]]
-    left = [name for name in journal.left_files() if os.path.abspath(name) not in encoder.copied]
-    return {"copies": copies, "left": left} if copies or left else None
+    notes = journal.notes()
+    left = [name for name in notes.pop("left", []) if os.path.abspath(name) not in encoder.copied]
+    return {"copies": copies, "left": left, **notes} if copies or left or notes else None
 
 
-def wrong_python(settings: Any) -> str | None:
+def wrong_python(settings: Settings) -> str | None:
     """Another worker has the same Python in this image, but may have another CPU."""
     version = f"Python {sys.version_info.major}.{sys.version_info.minor} "
     here = f"{version}on {os.uname().machine}"
@@ -112,7 +115,7 @@ def wrong_python(settings: Any) -> str | None:
     return problem
 
 
-def prepare(files: str, outputs: str, settings: Any) -> None:
+def prepare(files: str, outputs: str, settings: Settings) -> None:
     """Gives a command the surroundings that a container has."""
     import json
 
@@ -134,37 +137,78 @@ def prepare(files: str, outputs: str, settings: Any) -> None:
     if os.path.isdir(f"{paths[1]}/bin"):
         extend_variable("PATH", [f"{paths[1]}/bin", os.path.dirname(sys.executable)])
     os.environ["PYTHONDONTWRITEBYTECODE"], sys.dont_write_bytecode = "1", True
+    if levels := loading.context().get("log_levels"):
+        set_log_levels(levels)
 
 
 def extend_variable(name: str, first: list[str]) -> None:
     os.environ[name] = os.pathsep.join(filter(None, [*first, os.environ.get(name)]))
 
 
-def run_calls(calls: list[Any], settings: Any, journal: Journal, files: str, before: Any, first: int) -> None:
-    encoder = Encoder(journal.bytes, settings["keeps_scalars"])
-    describer = Describer(files, [os.environ[name] for name in settings["secrets"]], encoder.encode)
+def set_log_levels(levels: dict[str, int]) -> None:
+    """It adds no handler, so that the function's own `basicConfig` still works."""
+    import logging
+
+    for name, level in levels.items():
+        logging.getLogger(name).setLevel(level)
+    if logging.lastResort:
+        logging.lastResort.setLevel(logging.NOTSET)
+
+
+@functools.cache
+def missed() -> Missed:
+    return Missed(loading.context().get("variables", []))
+
+
+def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str, before: Any, first: int) -> None:
+    encoder, secrets = Encoder(journal.bytes, settings["keeps_scalars"]), [os.environ[it] for it in settings["secrets"]]
+    describer = Describer(files, secrets, encoder.encode)
     encode, process = encoder.pickled if settings["pickles"] else encoder.encode, os.getpid()
+    # Results that are compared must not have the names of temporary files.
+    watch = None if settings["seconds"] is None else missed()
     for arguments in calls[first:]:
         try:
-            result: object = {"value": encode(call(loading.function(), arguments))}
+            result: object = {"value": encode(call(arguments, watch))}
         except (Exception, SystemExit) as error:
             # The function may have forked, and this is its child.
             if os.getpid() != process:
                 raise
             journal.drop_bytes()
             result = describer.describe(error)
-        journal.add(result)
-    # Results that are compared must not have the names of temporary files.
-    if settings["seconds"] is not None:
         os.chdir(files)
-        journal.note_left_files(left_files.since(before, encoder.copied))
+        journal.add(result)
+    if watch:
+        left = left_files.since(before, encoder.copied)
+        journal.write_notes({"left": left, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
 
 
-def call(function: Callable[..., object], arguments: Any) -> object:
-    args, kwargs = loading.loads(arguments) if isinstance(arguments, bytes) else arguments
-    value = function(*args, **kwargs)
+def call(arguments: Any, watch: Missed | None) -> object:
+    try:
+        if watch:
+            watch.arguments = ()
+        loaded = loading.loaded()
+        args, kwargs = loaded.arguments(arguments) if isinstance(arguments, bytes) else arguments
+        function = loaded.callable()
+        if watch:
+            watch.arguments = [args, kwargs, *args]
+        return finished(function(*args, **kwargs))
+    finally:
+        if watch:
+            watch.arguments = None
+
+
+def finished(value: object) -> object:
     if isinstance(value, Coroutine):
         import asyncio
 
         return asyncio.run(value)
-    return list(value) if isinstance(value, Generator) else value
+    if not isinstance(value, Generator):
+        return value
+    items: list[object] = []
+    try:
+        items.extend(value)
+    except Exception as error:
+        if items and hasattr(error, "add_note"):
+            error.add_note(f"A generator returns one list, so its {len(items)} earlier values are lost: print them.")
+        raise
+    return items

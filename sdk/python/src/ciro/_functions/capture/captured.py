@@ -1,0 +1,25 @@
+"""What pickling has noted about the code and the values of one submission."""
+
+import collections
+import copy
+
+
+class Captured:
+    def __init__(self) -> None:
+        # The modules that the code imports or uses, and those among them that its values come from.
+        self.modules: set[str] = set()
+        self.modules_of_values: set[str] = set()
+        self.classes: dict[type, int] = {}
+        self.classes_by_value: set[type] = set()
+        # The name of each random generator by its state, and how many calls have it in their arguments.
+        self.generators: dict[bytes, str] = {}
+        self.generators_in_calls = collections.Counter[bytes]()
+        # The real path and the lines before a function, by the name of its file on the worker.
+        self.places: dict[str, tuple[str, int]] = {}
+
+    def copy(self) -> "Captured":
+        """For another thread, while more calls are pickled."""
+        other = Captured()
+        vars(other).update({name: copy.copy(it) for name, it in vars(self).items()})
+        self.generators_in_calls.clear()
+        return other

@@ -1,0 +1,78 @@
+"""Continues a keyed map that another release, or another state of this client, has submitted.
+
+The runner and its context are no part of a map's identity, but the cluster compares all shared files. So a map goes on
+with the runner that it has, if the packages beside that runner are the ones that are wanted now. The cluster compares
+everything else.
+"""
+
+import asyncio
+import tarfile
+import tempfile
+from pathlib import Path
+from typing import IO, Any
+
+from .._errors import ApiError, VerificationError
+from .._map import ids_of_map
+from .._results import Download
+from .._transport import Transport
+from .._uploads import digest_of
+from .on_worker._ciro.settings import CONTEXT
+from .packages import bundle
+
+Item = dict[str, Any]
+
+# The entries of the archive of packages that the client adds.
+_RUNNER = {"_ciro", "cloudpickle", "ciro_runner.py", "ciro.py"}
+
+
+async def shared_files_of(transport: Transport, key: str) -> dict[str, Item] | None:
+    """By their names. None if the key has no job, or the cluster does not tell."""
+    try:
+        if not (ids := await ids_of_map(transport, key)):
+            return None
+        return {it["name"]: it for it in (await transport.call("GET", f"/jobs/{ids[0]}/submission")).get("shared", [])}
+    except ApiError:
+        return None
+
+
+def context_in(shared: dict[str, Item]) -> list[Item]:
+    return [{name: shared[CONTEXT][name] for name in ("name", "sha256", "size")}] if CONTEXT in shared else []
+
+
+async def with_runner_of(transport: Transport, shared: dict[str, Item], wanted: bundle.Packages) -> bundle.Packages:
+    """Returns `wanted` unless the archive in `shared` has the same packages."""
+    (path, item), *large = wanted.files
+    old = shared.get(bundle.NAME, item)
+    if not path or old["sha256"] == item["sha256"]:
+        return wanted
+    cached = bundle.find_cached(old["sha256"])
+    try:
+        with cached.open("rb") if cached else await _download(transport, old) as file, path.open("rb") as new:
+            is_equal = await asyncio.to_thread(lambda: _packages_in(file) == _packages_in(new))
+    except (ApiError, VerificationError, tarfile.TarError):
+        return wanted
+    kept = (cached, {**item, "sha256": old["sha256"], "size": old["size"]})
+    return wanted._replace(files=[kept, *large]) if is_equal else wanted
+
+
+async def _download(transport: Transport, item: Item) -> IO[bytes]:
+    file = tempfile.TemporaryFile()
+    try:
+        await Download(transport, f"/files/{item['sha256']}", item["sha256"], item["size"])._write(file)
+    except BaseException:
+        file.close()
+        raise
+    file.seek(0)
+    return file
+
+
+def _packages_in(archive: IO[bytes]) -> dict[str, object]:
+    """Bytecode follows from the source. Blocks."""
+    found: dict[str, object] = {}
+    with tarfile.open(fileobj=archive, mode="r:") as tar:
+        for entry in tar:
+            parts = Path(entry.name).parts
+            if entry.isfile() and parts[0] not in _RUNNER and "__pycache__" not in parts:
+                content = tar.extractfile(entry)
+                found[entry.name] = entry.mode, content and digest_of(content)
+    return found

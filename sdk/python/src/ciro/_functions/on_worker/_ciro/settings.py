@@ -1,0 +1,38 @@
+"""What the client tells the runner. The client uses these types too."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+# A shared file with the `Context` as JSON. It is missing if that is empty.
+CONTEXT = ".ciro-context"
+
+
+class Settings(TypedDict):
+    """Part of each job's input, and so of a map's identity. Its keys and their order must stay as they are."""
+
+    # The version of Python, and the CPU if packages were installed for one.
+    needs: str
+    env: dict[str, str]
+    # The names of the variables.
+    secrets: list[str]
+    pickles: bool
+    writes: list[str]
+    keeps_scalars: bool
+    has_image: bool
+    saves: bool
+    # The time for all calls of a job. None if results are compared, and so must not depend on the machine.
+    seconds: float | None
+
+
+class Context(TypedDict, total=False):
+    """Belongs to the runner, as its code does: a map that is continued keeps that of its first submission."""
+
+    # The function is an executor's callable, which `capture/lasting.py` describes.
+    is_executor: bool
+    # Jobs with different ones share no process.
+    executor_id: str
+    # By the names of the loggers.
+    log_levels: dict[str, int]
+    # The client's variables that its script names.
+    variables: list[str]

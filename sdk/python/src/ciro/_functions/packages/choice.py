@@ -1,0 +1,31 @@
+"""Chooses the packages for the calls of one submission, from its options and from what its code and values use."""
+
+from collections.abc import Collection
+
+from ..capture.captured import Captured
+from ..options import FunctionOptions, packages_of
+from . import bundle, gpus, installed
+
+
+def for_calls(captured: Captured, options: FunctionOptions, used: Collection[str], machine: str) -> bundle.Packages:
+    """Blocks.
+
+    The installed packages of the modules in `used` are taken if the options name none. Those that values need are
+    added to the named ones, such as pyarrow for a DataFrame.
+    """
+    wanted, needs_gpu = packages_of(options), gpus.needs_gpu(options)
+    if not wanted and not options.keys() & {"image", "packages"}:
+        wanted = [*sorted(set(installed.providers(used).values()))]
+    prepared = bundle.prepare(wanted, machine, needs_gpu)
+    if (
+        wanted
+        and "image" not in options
+        and (needed := lacking(captured.modules_of_values & captured.modules, prepared))
+    ):
+        return bundle.prepare([*wanted, *sorted(set(needed.values()))], machine, needs_gpu)
+    return prepared
+
+
+def lacking(modules: Collection[str], prepared: bundle.Packages) -> dict[str, str]:
+    """The installed package of each top-level module that the workers do not get."""
+    return installed.providers(it for it in modules if it.partition(".")[0] not in prepared.modules)

@@ -1,0 +1,30 @@
+"""What a client knows about the calls that it has submitted, and needs for their results."""
+
+import sys
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from ..capture.captured import Captured
+from ..capture.modules import OwnModules
+from ..warned import Warned
+
+
+class Origin(NamedTuple):
+    captured: Captured
+    modules: OwnModules
+    warned: Warned
+    # The local directories that get the function's files.
+    writes: Sequence[Path] = ()
+    # The names in `files` and `shared`.
+    sent_names: Collection[str] = ()
+
+    def is_own(self, kind: type) -> bool:
+        return kind in self.captured.classes_by_value or self.modules.has(kind.__module__)
+
+    def class_named(self, module: str, name: str) -> type | None:
+        """Imports nothing."""
+        is_own = self.modules.has(module) and module in sys.modules
+        candidates = [*self.captured.classes, vars(sys.modules[module]).get(name) if is_own else None]
+        kinds = (it for it in candidates if isinstance(it, type) and it.__module__ == module)
+        return next((it for it in kinds if name in (it.__qualname__, it.__name__)), None)

@@ -1,0 +1,304 @@
+"""Code that works at home gets that result from workers with their own disks, or the cause and the fix."""
+
+import concurrent.futures
+import functools
+import importlib
+import os
+import pickle
+import random
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import types
+from pathlib import Path
+
+import numpy
+import pytest
+from conftest import ROOT, running_apart, until
+from test_executor import PROGRAMS, jobs_of, others, run_other
+from test_projects import wheel
+
+from ciro import Client, RemoteError
+from ciro._functions.capture.captured import Captured
+from ciro._functions.capture.modules import OwnModules
+from ciro._functions.packages.requirements import Requirements
+from ciro._functions.results import advice, notes
+from ciro._functions.results.origin import Origin
+from ciro._functions.warned import Warned
+
+LAST_RELEASE = "4e0690e7"
+
+
+@pytest.fixture(scope="module")
+def devnet(tmp_path_factory):
+    with running_apart(tmp_path_factory.mktemp("apart")) as devnet:
+        yield devnet
+
+
+@pytest.fixture
+def script(python):
+    """Runs the text as main.py, and returns all that it prints."""
+
+    def run(text):
+        Path("main.py").write_text(f"import ciro, os\nfrom pathlib import Path\nclient = ciro.Client()\n{text}")
+        return python("main.py", stderr=subprocess.STDOUT)
+
+    return run
+
+
+@pytest.fixture
+def module(monkeypatch, tmp_path):
+    """Imports a new own module with this text."""
+    name = f"own_{random.getrandbits(32)}"
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", False)
+
+    def load(text):
+        Path(f"{name}.py").write_text(text)
+        importlib.invalidate_caches()
+        return importlib.import_module(name)
+
+    yield load
+    sys.modules.pop(name)
+
+
+def test_a_bound_object_is_new_for_each_call_and_a_cache_lasts(script):
+    said = script("""
+import functools, uuid
+@functools.cache
+def process(): return uuid.uuid4()
+class Account:
+    def __init__(self): self.x = 100
+    def grow(self, rate): self.x *= rate; return self.x, process()
+with client.executor(1) as pool:
+    values, processes = zip(*pool.map(Account().grow, [2, 2, 2], chunksize=3))
+print(values, len(set(processes)))
+""")
+    assert said == "(200, 200, 200) 1\n"
+
+
+def test_saving_a_module_changes_no_call_until_it_is_reloaded(ciro, module, caplog):
+    own = module("import time\ndef read(): time.sleep(0.3); return 'old'")
+    with ciro.executor(1) as pool:
+        waiting = [pool.submit(own.read) for _ in range(3)]
+        Path(own.__file__).write_text("def read(): return 'the new one'")
+        later = ciro.function(lambda: own.read()).remote()
+        waiting.append(pool.submit(own.read))
+        reloaded = pool.submit(importlib.reload(own).read)
+    assert ([it.result() for it in waiting], later, reloaded.result()) == (["old"] * 4, "old", "the new one")
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("edit", [("return RATE", "return -RATE"), ("max(1, 2)", "max(1, 30)")])
+def test_a_module_that_was_edited_before_its_first_call_is_named(ciro, module, caplog, edit):
+    own = module(text := "RATE = max(1, 2)\ndef read(): return RATE")
+    Path(own.__file__).write_text(f"# A comment changes nothing.\n{text}".replace(*edit))
+    ciro.function(own.read).remote()
+    assert f"importlib.reload({own.__name__})" in caplog.text
+
+
+def test_a_new_comment_is_no_edit(ciro, module, caplog):
+    own = module(text := "class A:\n def read(self): return {1, 2}, 'a' in {'a', 'b'}\ndef read(): return A().read()")
+    Path(own.__file__).write_text(f"# A comment.\n{text}")
+    assert ciro.function(own.read).remote() == ({1, 2}, True) and not caplog.text
+
+
+def test_a_missing_variable_or_directory_is_named_and_the_fix_gives_the_local_result(script):
+    Path("data").mkdir()
+    Path("data/a.txt").touch()
+    text = """
+from os import environ
+os.environ["VARIANT"] = "large"
+def read(d): return environ.get("VARIANT", "tiny"), [it.name for it in d.glob("*.txt")]
+print(client.function(**OPTIONS)(read).remote(Path("data")))
+"""
+    said = script(text.replace("OPTIONS", "{}"))
+    assert "variable VARIANT" in said and "add shared={'data': Path('data')}" in said
+    fixed = script(text.replace("OPTIONS", "dict(shared={'data': Path('data')}, env={'VARIANT': 'large'})"))
+    assert fixed == "('large', ['a.txt'])\n"
+
+
+def test_a_changed_input_file_is_named(ciro, caplog):
+    ciro.function(files={"ledger.txt": b"old"})(lambda: Path("ledger.txt").write_text("new")).remote()
+    assert "ledger.txt" in caplog.text
+
+
+def test_forged_notes_cause_only_few_listings_and_no_control_characters(caplog, monkeypatch):
+    Path("a/b/c/d/e").mkdir(parents=True)
+    Path("\x1b[2J").touch()
+    listed, scandir = [], os.scandir
+    monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
+    paths = ["**/**/**/e", "*/*/*/*/*", "//host/share/*", "\\\\host\\share", "?[[]2J", "", ".", "~", ".ciro-modules/*"]
+    notes.warn(Origin(Captured(), OwnModules(), Warned()), {"paths": paths, "variables": {"\0": None, "=": None}})
+    assert len(listed) < 20 and "a/b/c/d" not in caplog.text and "\x1b" not in caplog.text
+
+
+def test_what_cannot_travel_is_refused_by_its_name(ciro, script):
+    out, lock = numpy.memmap("out", float, "w+", shape=100_000), threading.Lock()
+    call = ciro.function(abs).submit(1)
+    with ciro.executor(packages=["numpy"]) as pool, open("log", "w") as log:
+        for future, words in [
+            (pool.submit(len, out), "argument 1: a writable numpy.memmap"),
+            (pool.submit(len, numpy.asarray(out)), "a writable numpy.memmap"),
+            (pool.submit(lambda: out[:2].fill(1)), "uses out: a writable numpy.memmap"),
+            (pool.submit(lambda: log.write("a")), "uses log, which cannot go to a worker"),
+            (pool.submit(functools.partial(print, end=lock)), "uses the argument end"),
+            (pool.submit(abs, call), ".result()"),
+            (pool.submit(abs, [pool.submit(abs, 1)]), ".result()"),
+        ]:
+            assert isinstance(future.exception(), TypeError) and words in str(future.exception())
+        assert pool.submit(len, numpy.memmap("out", float, "r")).result() == pool.submit(len, out + 1).result()
+    with pytest.raises(pickle.PicklingError, match=r"pass its \.result\(\)"):
+        ciro.function(abs).remote(call)
+    said = script("""
+import sqlite3
+encoder = sqlite3.connect(":memory:")
+def helper(): return encoder
+try: client.function(lambda: helper()).remote()
+except TypeError as error: print(error)
+""")
+    assert "uses encoder" in said and "functools.cache" in said
+
+
+def test_each_call_starts_in_the_directory_of_its_job(ciro):
+    def read(_):
+        text = Path("a.txt").read_text()
+        os.chdir(tempfile.mkdtemp())
+        return text
+
+    assert list(ciro.function(shared={"a.txt": b"a"})(read).map(range(4), batch=4)) == ["a"] * 4
+
+
+def test_classes_that_only_arguments_have_stay_apart_in_a_kept_process(ciro):
+    def describe(value):
+        sys.__dict__.setdefault("kept", []).append(value)
+        return type(value).__name__, [it.__name__ for it in type(value).__bases__]
+
+    kept = ciro.function(keep_warm=60)(describe)
+    for name, base in [("A", list), ("B", dict), ("C", set), ("D", object)]:
+        assert kept.remote(type(name, (base,), {})()) == (name, [base.__name__])
+
+
+def test_functions_of_two_namespaces_with_one_name_keep_their_own_globals(ciro):
+    first, second = ({"__name__": "__main__", "VALUE": value} for value in (1, 2))
+    exec("def read(other=None): return VALUE, other and other()", first)
+    second["read"] = types.FunctionType(first["read"].__code__, second, "read", (None,))
+    with ciro.executor() as pool:
+        assert pool.submit(first["read"], second["read"]).result() == (1, (2, None))
+
+
+def test_a_callback_that_exits_breaks_the_executor_and_nothing_hangs(ciro):
+    with ciro.executor(1) as pool:
+        first = pool.submit(time.sleep, 0.5)
+        first.add_done_callback(lambda _: sys.exit())
+        second, third = pool.submit(abs, 1), pool.submit(abs, 2)
+        third.cancel()
+    assert not concurrent.futures.wait([first, second, third], 0).not_done
+    assert isinstance(second.exception(), concurrent.futures.BrokenExecutor)
+    with pytest.raises(concurrent.futures.BrokenExecutor, match="SystemExit"):
+        pool.submit(abs, 1)
+
+
+def test_closing_the_client_fails_the_futures(devnet):
+    with Client(devnet.urls()) as client:
+        pool = client.executor(1)
+        futures = [pool.submit(time.sleep, 3) for _ in range(2)]
+        until(futures[0].running)
+    assert all(future.exception(60) for future in futures)
+
+
+def test_the_log_level_of_the_client_applies(script):
+    text = """
+import logging
+log = logging.getLogger("training")
+def train(): log.debug("hidden"); log.info("loss 0.3")
+client.function(train).remote()
+logging.basicConfig(level=logging.INFO)
+client.function(train).remote()
+"""
+    assert script(text) == "loss 0.3\n"
+
+
+def test_usual_first_tries_get_advice(ciro):
+    def steps():
+        yield 1
+        raise ValueError("late")
+
+    with pytest.raises(RemoteError, match="no terminal"):
+        ciro.function(lambda: breakpoint() or 1).remote()
+    with pytest.raises(ValueError, match="1 earlier values are lost" if sys.version_info >= (3, 11) else "late"):
+        ciro.function(steps).remote()
+    causes = "socket.gaierror: Temporary failure in name resolution\nerrors.LocalEntryNotFoundError: An error"
+    assert "snapshot_download" in advice.advice_on("exception", "OSError: We cannot find it", causes)
+    with pytest.raises(TypeError, match=r"functools\.cache"):
+        ciro.executor(initializer=print)
+
+
+def test_a_pickled_result_may_have_a_function_of_the_script(script):
+    text = (
+        "def double(x): return 2 * x\nchoose = client.function(trusted=True, pickle_results=True)(lambda: double)\n"
+        "print(choose.remote() is double)"
+    )
+    assert script(text) == "True\n"
+
+
+def test_a_line_of_requirements_may_name_a_package_that_ends_like_a_file():
+    Path("requirements.txt").write_text("name.toml\n")
+    assert Requirements([Path("requirements.txt")]).lines == ["name.toml"]
+
+
+@others
+@pytest.mark.parametrize("library", ["forest", "parallel", "shuffles_of_dask"])
+def test_a_library_gets_its_local_result_or_is_refused_before_any_job(devnet, cli, library):
+    assert run_other(devnet, PROGRAMS / "pools.py", library).wait() == 0
+    assert jobs_of(cli, library) and not jobs_of(cli, "refused") and not jobs_of(cli, library, "running")
+
+
+@others
+def test_the_recipe_for_a_model_gives_equal_vectors_and_loads_it_once(devnet):
+    recipe = (ROOT / "docs/guides/functions.md").read_text().split("## A real model")[1].split("```")[1]
+    Path("recipe.py").write_text(recipe.removeprefix("text"))
+    assert run_other(devnet, PROGRAMS / "model.py", Path("recipe.py")).wait() == 0
+    size = Path("model/onnx/model.onnx").stat().st_size
+    for worker in devnet.directory.glob("worker-*"):
+        copies = {it.stat().st_ino for it in (worker / "data").rglob("*") if it.is_file() and it.stat().st_size == size}
+        assert len(copies) == 1
+
+
+MAP = """
+import ciro, dataclasses, logging, own, sys
+from pathlib import Path
+@dataclasses.dataclass
+class Row:
+    value: int
+def work(row): return own.twice(row.value) + __import__("tool").MORE
+if sys.argv[2:]: logging.basicConfig(level=logging.INFO)
+function = ciro.Client().function(packages=[Path(f"tool-{sys.argv[1]}-py3-none-any.whl")], keep_warm=9)(work)
+try:
+    calls = function.map([Row(1), Row(2)], key=str(Path.cwd()))
+    print([job.id for job in calls.jobs], list(calls))
+except ciro.ApiError as error:
+    print(error.code, error.hint)
+"""
+
+
+def test_a_keyed_map_of_the_last_release_continues_unless_its_packages_differ(devnet, tmp_path):
+    archived = subprocess.run(["git", "-C", ROOT, "archive", LAST_RELEASE, "sdk/python/src"], capture_output=True)
+    if archived.returncode:
+        pytest.skip("this checkout lacks the last release")
+    subprocess.run(["tar", "-x"], input=archived.stdout, check=True)
+    for version in "12":
+        wheel(".", "tool", version, f"MORE = {version}")
+    Path("own.py").write_text("def twice(x): return 2 * x")
+    Path("main.py").write_text(MAP)
+
+    def run(cache, *arguments, **env):
+        env = {**os.environ, "CIRO_NODE": devnet.urls()[0], "XDG_CACHE_HOME": str(tmp_path / cache), **env}
+        return subprocess.check_output([sys.executable, "main.py", *arguments], env=env, text=True)
+
+    first = run("laptop", "1", PYTHONPATH=str(tmp_path / "sdk/python/src"))
+    assert first.endswith("[3, 5]\n")
+    assert run("laptop", "1") == run("desktop", "1", "verbose") == first
+    assert run("laptop", "2").startswith("idempotency_conflict") and "calls(" in run("desktop", "2")
