@@ -70,6 +70,8 @@ WRITTEN = {
 }
 # The description has no schema of events. The other names are keys of the package's own dictionaries.
 NOT_DESCRIBED = {"after", "seq", "job_id", "first_available", "url", "token", "max_price", "files"}
+# Those of the file with the members of a login, and the name in the status of a caller.
+NOT_DESCRIBED |= {"login", "name", "members", "first"}
 
 
 @pytest.fixture(scope="module")

@@ -302,3 +302,90 @@ def test_a_keyed_map_of_the_last_release_continues_unless_its_packages_differ(de
     assert first.endswith("[3, 5]\n")
     assert run("laptop", "1") == run("desktop", "1", "verbose") == first
     assert run("laptop", "2").startswith("idempotency_conflict") and "calls(" in run("desktop", "2")
+
+
+def test_a_module_that_defines_a_function_has_one_copy_of_its_classes(script):
+    Path("helper.py").write_text("import lib\ndef check(mode, it): return mode is lib.Mode.A, type(it) is lib.Point")
+    Path("lib.py").write_text("""
+import ciro, enum
+class Mode(enum.Enum): A = 1
+class Point: pass
+@ciro.Client().function()
+def work(point):
+    import helper
+    return helper.check(Mode.A, point)
+""")
+    assert script("import lib\nprint(lib.work.remote(lib.Point()))") == "(True, True)\n"
+
+
+def test_a_class_that_is_defined_again_is_new_in_a_kept_process(script):
+    said = script("""
+import enum
+call = client.function(keep_warm=60)(lambda it: (os.__dict__.setdefault("kept", []).append(it), it.go())[1])
+class A:
+    def go(self): return "a"
+class B:
+    def go(self): return "b"
+for base, own in [(A, {}), (B, {"go": lambda _: "own"}), (B, {})]:
+    print(call.remote(type("M", (base,), own)()))
+for x, y in [(1, 2), (2, 1)]:
+    class F(enum.Enum):
+        X, Y = x, y
+        def go(self): return self.name
+    print(call.remote(F.X))
+""")
+    assert said.split() == ["a", "own", "b", "X", "X"]
+
+
+def test_markers_and_functions_keep_their_identity(script):
+    Path("tools.py").write_text("UNSET = object()\ndef is_unset(it): return it is UNSET")
+    said = script("""
+import dataclasses
+from tools import UNSET, is_unset
+MISSING = object()
+@dataclasses.dataclass
+class Config:
+    a: int
+def double(): pass
+def get(default=MISSING): return default is MISSING
+def run(getter, step, x=MISSING):
+    is_required = dataclasses.fields(Config)[0].default is dataclasses.MISSING
+    return getter(), x is MISSING, step is double, is_unset(UNSET), is_required
+with client.executor() as pool:
+    print(client.function(run).remote(get, double) == pool.submit(run, get, double).result() == (True,) * 5)
+""")
+    assert said == "True\n"
+
+
+def test_what_a_function_reaches_without_its_name_is_named(script):
+    said = script("""
+import sys
+SCALE, sys.argv[1:] = 3, ["fast"]
+class Plugin: pass
+class Extra(Plugin): pass
+client.function(lambda: (len(Plugin.__subclasses__()), globals().get("SCALE"), sys.argv[1:])).remote()
+""")
+    assert all(word in said for word in ["Extra does not go", "SCALE in globals()", "sys.argv"])
+
+
+def test_a_result_is_equal_or_names_what_it_has_lost(script):
+    said = script("""
+import collections, dataclasses, datetime, threading, zoneinfo, pandas
+class Recent(collections.deque): pass
+class Day(datetime.date): pass
+@dataclasses.dataclass
+class Run:
+    n: int
+    def __post_init__(self): self.history, self.lock = [b"a"], [b"b", threading.Lock()]
+def make():
+    zone = datetime.timezone(datetime.timedelta(hours=-5), "EST5")
+    series = pandas.Series([1, 2], pandas.date_range("2027-01-01", periods=2, tz=zone))
+    series.attrs["unit"] = "m"
+    in_tokyo = datetime.time(1, tzinfo=zoneinfo.ZoneInfo("Asia/Tokyo"))
+    lossy = pandas.Series([1.0], dtype="Sparse[float]"), in_tokyo, Day(2027, 1, 1)
+    return series, pandas.Timedelta(1500, "ns"), Recent([1], 2), Run(1), b"last", lossy
+series, duration, recent, run, last, _ = client.function(packages=["pandas"])(make).remote()
+print(series.index.freqstr, series.index[0].hour, series.attrs, duration.value, recent.maxlen, run.history, last)
+""")
+    assert said.endswith("D 0 {'unit': 'm'} 1500 2 [b'a'] b'last'\n")
+    assert all(word in said for word in ["attribute lock", "type Sparse", "zone of a time", "class Day"])

@@ -159,7 +159,7 @@ async def _first_results(jobs: list[AsyncJob]) -> list[AsyncResult]:
 
 def _without_answer(directory: Path) -> Path:
     """The checkpoint of a function that has raised an exception also has the files of its runner."""
-    for name in (".ciro-results", ".ciro-bytes", ".ciro-save"):
+    for name in (".ciro-results", ".ciro-bytes", ".ciro-files", ".ciro-save"):
         (directory / name).unlink(missing_ok=True)
     return directory
 

@@ -15,8 +15,8 @@ from .._errors import Unreachable
 from .._jobs import AsyncJobs
 from .._map import name_jobs
 from .calls import AsyncCall, AsyncCalls
-from .capture.pickler import defining_modules
 from .capture.pickling import Pickling
+from .capture.stand_ins import defining_modules
 from .launcher import Launcher, Work
 from .options import FunctionOptions, check, group_size
 

@@ -104,6 +104,8 @@ class Launcher:
         before = await earlier.shared_files_of(self._transport, key) if key else None
         key, options = key or uuid.uuid4().hex, work.options
         self._warn_of_generators(work)
+        for text in work.captured.warnings:
+            self._warned.once(text, text)
         own: OwnModules = work.own if work.own else await asyncio.to_thread(own_modules_of, work.captured, options)
         jobs = await self._submit_with_advice(work, own, key, before) if work.groups else []
         writes = [Path(it).absolute() for it in written.names_of(options.get("writes", []))]
@@ -149,7 +151,7 @@ class Launcher:
             *fields.get("shared", []),
             *await self._store_code(work, _digest_of(settings) if is_kept else b"", own, stamp),
             *(item for _, item in packages.files),
-            *(await self._store_context(work, is_kept) if before is None else earlier.context_in(before)),
+            *(await self._store_context(work, own, is_kept) if before is None else earlier.context_in(before)),
         ]
         if gpus.needs_gpu(options):
             await self._require_driver(fields, packages.torch)
@@ -236,8 +238,10 @@ class Launcher:
             items.append({"name": ".ciro-modules", "unpack": True, **await self._known.once(stamp, send_modules)})
         return items
 
-    async def _store_context(self, work: Work, is_kept: bool) -> list[Item]:
+    async def _store_context(self, work: Work, own: OwnModules, is_kept: bool) -> list[Item]:
         context = context_now()
+        if work.captured.classes_by_value and (imported := own.imported_definers()):
+            context["imported"] = imported
         if work.pool:
             context["is_executor"], context["executor_id"] = True, work.pool.id if is_kept else ""
         return [{"name": CONTEXT, **await self._known.upload(json.dumps(context).encode())}] if context else []

@@ -14,6 +14,7 @@ class Captured:
         # The name of each random generator by its state, and how many calls have it in their arguments.
         self.generators: dict[bytes, str] = {}
         self.generators_in_calls = collections.Counter[bytes]()
+        self.warnings: list[str] = []
         # The real path and the lines before a function, by the name of its file on the worker.
         self.places: dict[str, tuple[str, int]] = {}
 

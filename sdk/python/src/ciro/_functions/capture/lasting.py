@@ -44,7 +44,8 @@ class CallablePickler(Pickler):
 def _lasts(value: object) -> bool:
     if isinstance(value, types.FunctionType):
         return not has_state(value) or _has_name(value)
-    return isinstance(value, type | CACHED | types.ModuleType)
+    # A bare object is a marker, which only its identity makes.
+    return type(value) is object or isinstance(value, type | CACHED | types.ModuleType)
 
 
 def has_state(function: types.FunctionType) -> bool:

@@ -27,8 +27,8 @@ from ..known_uploads import stamp_of_files
 from ..packages import installed
 from ..warned import Warned
 from . import module_state
-from .pickler import defining_modules
 from .sources import Source, read, spec_of
+from .stand_ins import defining_modules
 
 _NEVER = sys.stdlib_module_names | {"", "__main__", "ciro", "cloudpickle"}
 
@@ -54,6 +54,17 @@ class OwnModules:
     def directories(self) -> set[Path]:
         """The entries of `sys.path` that they come from."""
         return {path.parents[len(name.parts) - 1] for name, path in self.files.items()}
+
+    def imported_definers(self) -> list[str]:
+        """The modules that define remote functions, and that another of these modules imports."""
+        imports = {
+            module
+            for name, source in self.sources.items()
+            for imported in _imports_in(source.content, name.parent.parts)
+            for module in (imported, imported.rpartition(".")[0])
+            if module in defining_modules and module != source.module
+        }
+        return sorted(imports & {source.module for source in self.sources.values()})
 
     def is_reloaded(self) -> bool:
         return any(spec_of(source.module) is not source.spec for source in self.sources.values())

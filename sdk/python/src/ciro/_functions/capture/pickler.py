@@ -21,9 +21,7 @@ from ..on_worker._ciro.namespaces import name_of
 from . import refusals, stand_ins
 from .captured import Captured
 from .large import Large, large_of
-
-# The modules that define remote functions. They may be scripts, so a worker imports them only if other modules do.
-defining_modules: set[str] = set()
+from .stand_ins import defining_modules
 
 IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
 CACHED = type(functools.cache(abs))

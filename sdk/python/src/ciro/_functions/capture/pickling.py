@@ -13,11 +13,12 @@ from typing import Any
 import cloudpickle
 
 from ..on_worker._ciro.namespaces import IS_OTHER, name_of
-from . import refusals
+from . import refusals, stand_ins, unreached
 from .captured import Captured
 from .large import Large
 from .lasting import CallablePickler, has_state
-from .pickler import IMMUTABLE, Pickler, defining_modules, names_in
+from .pickler import IMMUTABLE, Pickler, names_in
+from .stand_ins import defining_modules
 
 _registry = threading.RLock()
 _UNPICKLABLE = (TypeError, pickle.PicklingError)
@@ -81,6 +82,7 @@ class Pickling:
 
     def _note(self, picklers: list[Pickler]) -> None:
         self.captured.generators = _unseeded(picklers)
+        self.captured.warnings = [*unreached.warnings_for(_functions_of(picklers), self.captured.classes_by_value)]
         self._namespaces = {name: it for pickler in reversed(picklers) for name, it in pickler.namespaces.items()}
 
 
@@ -88,6 +90,14 @@ class _ArgumentPickler(Pickler):
     """A worker gives the functions in arguments the globals of the call's function, unless those are marked."""
 
     of_function: dict[object, dict[str, Any]]
+
+    def persistent_id(self, value: Any) -> object:
+        """A marker of the script, such as `MISSING = object()`, is the function's own."""
+        if type(value) is object and not stand_ins.holder_of(value):
+            for key, namespace in self.of_function.items():
+                if names := [name for name, it in namespace.items() if it is value]:
+                    return [key, names[0]]
+        return super().persistent_id(value)
 
     def _on_function(self, function: types.FunctionType, namespace: dict[str, Any], state: dict[str, Any]) -> None:
         if self.of_function.get(name_of(namespace), function.__globals__) is not function.__globals__:

@@ -91,6 +91,8 @@ class Decoder:
                 return range(start, stop, step)
             case ["instead", str(name), content]:
                 return self._instead(name, content)
+            case ["without", str(what), content]:
+                return self._without(what, content)
             case ["array", int(size)]:
                 from numpy.lib.format import read_array
 
@@ -107,7 +109,7 @@ class Decoder:
                 return content
             case ["pickle", int(size)] if self._may_unpickle:
                 return _Unpickler(io.BytesIO(self._take(size))).load()
-            case ["frame" | "series" | "index" | "timestamp" | "na", *_] as parts:
+            case ["frame" | "series" | "index" | "timestamp" | "na" | "frequency" | "duration" | "attrs", *_] as parts:
                 return _of_pandas(importlib.import_module("pandas"), parts)
         raise ValueError("it has a pickle, or an unknown kind of value")
 
@@ -163,6 +165,12 @@ class Decoder:
             raise ValueError("it names a class that this client has not sent")
         return own_classes.rebuild(kind, content, attributes)
 
+    def _without(self, what: str, content: object) -> object:
+        if self._origin:
+            what, advice = printable(what[:100]), "pickle_results=True keeps it, with trusted=True"
+            self._origin.warned.once(what, f"a result arrives without {what}: {advice}")
+        return content
+
     def _instead(self, name: str, content: object) -> object:
         if self._origin:
             name, plain = printable(name[:100]), type(content).__name__
@@ -203,6 +211,13 @@ def _of_pandas(pandas: Any, parts: list[Any]) -> object:
             return pandas.MultiIndex.from_arrays([_column(pandas, it, None) for it in columns], names=names)
         case ["timestamp", str(text), zone] if len(text) < 64:
             return pandas.Timestamp(text).tz_convert(_zone(zone)) if _zone(zone) else pandas.Timestamp(text)
+        case ["frequency", pandas.DatetimeIndex() | pandas.TimedeltaIndex() as index, str(name)] if len(name) < 32:
+            return type(index)(index, freq=name)
+        case ["duration", array]:
+            return pandas.Timedelta(_plain(array)[0])
+        case ["attrs", pandas.DataFrame() | pandas.Series() as table, dict(attrs)]:
+            table.attrs = attrs
+            return table
         case ["na"]:
             return pandas.NA
     raise ValueError("it has a damaged table")

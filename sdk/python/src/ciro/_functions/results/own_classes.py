@@ -52,6 +52,8 @@ def _with_content(kind: type[Any], content: Any) -> object:
     if base in _FROZEN:
         return base.__new__(kind, content)
     rebuilt = base.__new__(kind)
+    if base is collections.deque:
+        base.__init__(rebuilt, (), content.maxlen)
     getattr(base, _FILLED[base])(rebuilt, content)
     if base is collections.defaultdict:
         rebuilt.default_factory = content.default_factory

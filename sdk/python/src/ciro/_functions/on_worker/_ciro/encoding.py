@@ -42,20 +42,39 @@ def parts_of(value: Any) -> tuple[object, dict[str, object]]:
         import dataclasses
 
         fields = {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-        return fields, {name: it for name, it in attributes.items() if name not in fields and is_simple(it)}
+        return fields, {name: it for name, it in attributes.items() if name not in fields}
     if isinstance(value, collections.OrderedDict):
         return collections.OrderedDict(value), attributes
     if isinstance(value, collections.defaultdict) and value.default_factory in FACTORIES:
         return collections.defaultdict(value.default_factory, value), attributes
     if isinstance(value, collections.deque):
-        return collections.deque(value), attributes
+        return collections.deque(value, value.maxlen), attributes
     return (str.__str__(value) if base is str else base(value) if base else None), attributes
 
 
-def is_simple(value: object) -> bool:
-    return value is None or type(value) in (bool, int, float, str, bytes)
+def without(what: str, encoded: object) -> object:
+    """The client warns that the value has lost this."""
+    return tag("without", what, encoded)
 
 
+def has_name(pandas: Any, frequency: Any) -> bool:
+    """The name of a custom calendar lacks its holidays."""
+    try:
+        return bool(pandas.tseries.frequencies.to_offset(frequency.freqstr) == frequency)
+    except ValueError:
+        return False
+
+
+def offset_of(zone: Any) -> str | None:
+    """Such as UTC-05:00, for a zone that has one offset."""
+    import datetime
+
+    return None if (offset := zone.utcoffset(None)) is None else str(datetime.timezone(offset))
+
+
+PLAIN_LIBRARIES = {"datetime", "decimal", "fractions", "uuid", "pandas"}
+NAMED_TYPES = {"object", "str", "string", "boolean", "Float32", "Float64"}
+NAMED_TYPES |= {f"{sign}Int{bits}" for sign in ("", "U") for bits in (8, 16, 32, 64)}
 # A subclass of one of these has such a value as its content.
 BASES: tuple[Any, ...] = (tuple, frozenset, str, bytes, int, float, dict, list, set)
 FACTORIES = (list, dict, set, tuple, int, float, str, bool, collections.Counter, None)
@@ -79,7 +98,9 @@ class Encoder:
             return {key: self.encode(item) for key, item in value.items()}
         for encode in (self._built_in, self._of_numpy, self._of_pandas, self._of_library, self._of_class):
             if (encoded := encode(value)) is not None:
-                return encoded
+                is_subclass = kind.__module__.partition(".")[0] not in PLAIN_LIBRARIES
+                is_plain = not is_subclass or encode not in (self._of_pandas, self._of_library)
+                return encoded if is_plain else without(f"the class {kind.__name__}", encoded)
         raise TypeError(
             f"a result cannot contain this {kind.__name__}: return JSON values, bytes, dates, sets, your own classes, "
             "DataFrames, NumPy arrays or a Path, or set pickle_results=True and trusted=True"
@@ -144,15 +165,36 @@ class Encoder:
             return None
         if isinstance(value, pandas.DataFrame):
             axes = [self.encode(value.index), self.encode(value.columns)]
-            return tag("frame", *axes, [self._column(column) for _, column in value.items()])
+            return self._with_attrs(value, tag("frame", *axes, [self._column(column) for _, column in value.items()]))
         if isinstance(value, pandas.Series):
-            return tag("series", self.encode(value.index), self.encode(value.name), self._column(value))
+            series = tag("series", self.encode(value.index), self.encode(value.name), self._column(value))
+            return self._with_attrs(value, series)
         if isinstance(value, pandas.Index):
             names = self.encode(list(value.names))
-            return tag("index", names, [self._column(value.get_level_values(it)) for it in range(value.nlevels)])
+            index = tag("index", names, [self._column(value.get_level_values(it)) for it in range(value.nlevels)])
+            if (step := getattr(value, "freq", None)) and not has_name(pandas, step):
+                return without("the frequency of an index", index)
+            return tag("frequency", index, step.freqstr) if step else index
+        if isinstance(value, pandas.Timedelta):
+            return tag("duration", self.encode(sys.modules["numpy"].array([value.to_timedelta64()])))
         if isinstance(value, pandas.Timestamp) or value is pandas.NaT:
             return tag("timestamp", value.isoformat(), zone_of(value))
         return tag("na") if value is pandas.NA else None
+
+    def _with_attrs(self, value: Any, table: object) -> object:
+        return tag("attrs", table, self._optional(value.attrs)) if value.attrs else table
+
+    def _optional(self, attributes: dict[Any, object]) -> object:
+        """Leaves out those that cannot be encoded."""
+        pairs, lost = [], []
+        for name, value in attributes.items():
+            start = self._file.tell()
+            try:
+                pairs.append([self.encode(name), self.encode(value)])
+            except (TypeError, RecursionError):
+                self._file.truncate(self._file.seek(start))
+                lost.append(str(name))
+        return without(f"the attribute {lost[0]}", tag("dict", pairs)) if lost else tag("dict", pairs)
 
     def _column(self, column: Any) -> object:
         """An array of NumPy, or else a list with the name of its type."""
@@ -162,12 +204,17 @@ class Encoder:
         if is_a(dtype, "pandas", "CategoricalDtype"):
             return ["category", self.encode(array.codes), self.encode(array.categories), bool(array.ordered)]
         if is_a(dtype, "pandas", "DatetimeTZDtype"):
-            return ["zoned", self.encode(array.tz_convert(None).to_numpy()), zone_of(array) or str(array.tz)]
-        return ["list", self.encode(list(column)), dtype.name]
+            zone = zone_of(array) or offset_of(array.tz)
+            zoned = ["zoned", self.encode(array.tz_convert(None).to_numpy()), zone or "UTC"]
+            return zoned if zone else without("the time zone of a column, which is in UTC", zoned)
+        items = ["list", self.encode(list(column)), dtype.name]
+        return items if dtype.name in NAMED_TYPES else without(f"the type {dtype.name} of a column", items)
 
     def _of_library(self, value: Any) -> object:
         if is_a(value, "datetime", "datetime"):
             return tag("datetime", value.isoformat(), zone_of(value))
+        if is_a(value, "datetime", "time") and value.tzinfo and value.utcoffset() is None:
+            return without("the zone of a time", tag("time", value.isoformat()))
         if is_a(value, "datetime", "date", "time"):
             return tag("date" if is_a(value, "datetime", "date") else "time", value.isoformat())
         if is_a(value, "datetime", "timedelta"):
@@ -188,7 +235,14 @@ class Encoder:
         is_whole = all(base is object or is_own(base) or base.__module__ in ("abc", "typing") for base in kind.__mro__)
         if content is None and not is_whole:
             return None
-        return tag("object", kind.__module__, kind.__qualname__, self.encode(content), self.encode(attributes))
+        encoded = self.encode(content)
+        # Beside its fields, a dataclass may have anything, such as a cached property.
+        others = (
+            self._optional(attributes)
+            if attributes and hasattr(kind, "__dataclass_fields__")
+            else self.encode(attributes)
+        )
+        return tag("object", kind.__module__, kind.__qualname__, encoded, others)
 
     def _entries(self, root: str, below: str = "") -> list[object]:
         """The path, the size and the executable bit of each file. A directory has no size. Links are followed."""

@@ -116,7 +116,7 @@ class Missed:
             return
         # The working directory has some files, and only the client knows whether it has others.
         first = self._for_client(pattern).partition("/")[0]
-        if "*" in first or "?" in first or not has_match(pattern):
+        if first != "outputs" and ("*" in first or "?" in first or not has_match(pattern)):
             self._patterns[pattern] = asker.is_direct
 
     def _texts(self, asker: Asker) -> Iterator[str]:

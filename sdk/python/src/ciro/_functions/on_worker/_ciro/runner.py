@@ -121,6 +121,7 @@ def prepare(files: str, outputs: str, settings: Settings) -> None:
 
     os.environ.update({**settings["env"], **json.loads(os.environ.pop("FUNCTION_SECRETS", "{}"))})
     os.chdir(files)
+    del sys.argv[1:]
     if not os.path.exists("outputs"):
         os.symlink(outputs, "outputs")
     for name in settings["writes"]:

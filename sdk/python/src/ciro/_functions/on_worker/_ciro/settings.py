@@ -32,6 +32,8 @@ class Context(TypedDict, total=False):
     is_executor: bool
     # Jobs with different ones share no process.
     executor_id: str
+    # The modules whose classes are pickled by value, and that other modules import too.
+    imported: list[str]
     # By the names of the loggers.
     log_levels: dict[str, int]
     # The client's variables that its script names.

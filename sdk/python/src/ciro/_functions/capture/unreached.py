@@ -1,0 +1,29 @@
+"""Finds what a function reaches without naming it. Only what it names goes to a worker."""
+
+import sys
+import types
+from collections.abc import Collection, Iterator
+
+from .pickler import names_in
+
+
+def warnings_for(functions: list[types.FunctionType], classes: Collection[type]) -> Iterator[str]:
+    """`functions` and `classes` are all that go by value."""
+    names = {name for function in functions for name in names_in(function.__code__)}
+    if "argv" in names and sys.argv[1:]:
+        yield "the function reads sys.argv, which has no arguments on a worker: pass them to the call"
+    if "__subclasses__" in names:
+        for left in (it for kind in classes for it in type.__subclasses__(kind) if it not in classes):
+            yield f"the function lists subclasses, and {left.__name__} does not go with it: name that class in it"
+    for function in functions if "globals" in names else ():
+        texts = _texts_in(function.__code__) if "globals" in names_in(function.__code__) else ()
+        for name in (it for it in texts if it in function.__globals__ and it not in names and not it.startswith("__")):
+            yield f"the function looks for {name} in globals(), so it does not go with it: use the plain name"
+
+
+def _texts_in(code: types.CodeType) -> Iterator[str]:
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from _texts_in(constant)
+        elif isinstance(constant, str):
+            yield constant
