@@ -43,7 +43,10 @@ def script(python):
 
     def run(text):
         Path("main.py").write_text(f"import ciro, os\nfrom pathlib import Path\nclient = ciro.Client()\n{text}")
-        return python("main.py", stderr=subprocess.STDOUT)
+        try:
+            return python("main.py", stderr=subprocess.STDOUT)
+        except subprocess.CalledProcessError as error:
+            pytest.fail(error.output)
 
     return run
 
@@ -389,3 +392,57 @@ print(series.index.freqstr, series.index[0].hour, series.attrs, duration.value, 
 """)
     assert said.endswith("D 0 {'unit': 'm'} 1500 2 [b'a'] b'last'\n")
     assert all(word in said for word in ["attribute lock", "type Sparse", "zone of a time", "class Day"])
+
+
+def test_the_values_of_an_exception_and_the_bits_of_a_flag_come_back(script):
+    said = script("""
+import datetime, decimal, enum
+class Right(enum.IntFlag): READ, WRITE = 4, 2
+class Cached:
+    def __reduce__(self): return Cached, ()
+def fail():
+    error = KeyError(datetime.date(2027, 1, 2), [decimal.Decimal("1.5")])
+    error.right, error.rows = Right(0o755), {7}
+    raise error
+client.function(Cached).remote()
+try: client.function(fail).remote()
+except KeyError as error: print(error.args, int(error.right), error.rows)
+""")
+    assert "what Cached does" in said and said.endswith("(datetime.date(2027, 1, 2), [Decimal('1.5')]) 493 {7}\n")
+
+
+def test_a_registry_has_each_class_once_and_one_in_a_module_is_named(script):
+    Path("registry.py").write_text("ALL = []")
+    said = script("""
+import registry
+class Counting(type):
+    def __init__(kind, *_, **__): kind.made.append(kind.__name__)
+class Step(metaclass=Counting):
+    steps, made = [], []
+    def __init_subclass__(kind, name): Step.steps.append(name)
+class AddOne(Step, name="one"): pass
+registry.ALL.append(AddOne)
+print(client.function(lambda: (AddOne.steps, AddOne.made, len(registry.ALL))).remote()[:2])
+""")
+    assert "registry.ALL was changed" in said and said.endswith("(['one'], ['Step', 'AddOne'])\n")
+
+
+def test_appending_below_writes_loses_no_text(ciro, caplog):
+    def note(number):
+        with open("out/log", "a") as file:
+            file.write(str(number))
+
+    Path("out").mkdir()
+    Path("out/log").write_text("old")
+    calls = ciro.function(writes=["out"])(note).map(range(2))
+    assert list(calls) == list(calls) and "appended" in caplog.text
+    assert sorted(it.read_text() for it in Path("out").iterdir()) == ["0", "1", "old"]
+
+
+def test_a_keyed_map_with_objects_can_be_repeated_in_one_process(script):
+    said = script("""
+class Row: pass
+same = client.function(lambda row: isinstance(row, Row))
+print([list(same.map([Row()], key=os.getcwd())) for _ in range(2)])
+""")
+    assert said == "[[True], [True]]\n"

@@ -11,6 +11,7 @@ class Captured:
         self.modules_of_values: set[str] = set()
         self.classes: dict[type, int] = {}
         self.classes_by_value: set[type] = set()
+        self.classes_of_values: set[type] = set()
         # The name of each random generator by its state, and how many calls have it in their arguments.
         self.generators: dict[bytes, str] = {}
         self.generators_in_calls = collections.Counter[bytes]()

@@ -57,7 +57,9 @@ def _is_equal(value: object, literal: object) -> bool:
 
 def _has_code(value: object) -> bool:
     items = value.values() if isinstance(value, dict) else value if isinstance(value, list | set) else ()
-    return inspect.isdatadescriptor(value) or any(map(callable, items))
+    # What the script has registered is missing on a worker.
+    homes = {getattr(it, "__module__", None) for it in items if callable(it)}
+    return inspect.isdatadescriptor(value) or (bool(homes) and "__main__" not in homes)
 
 
 @functools.lru_cache(1024)

@@ -68,6 +68,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def reducer_override(self, value: Any) -> Any:
         refusals.check(value)
+        self._captured.classes_of_values.add(type(value))
         if (stand_in := stand_ins.reduce(value)) is not NotImplemented:
             return stand_in
         if state := stand_ins.state_of_generator(value):
@@ -91,6 +92,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         self.by_value.append(value)
         if isinstance(value, type):
             self._captured.classes_by_value.add(value)
+            if value not in self._captured.classes_of_values:
+                # An earlier pickle or copy of an instance has added it.
+                reduced[2][0].pop("__slotnames__", None)
         if isinstance(value, types.FunctionType):
             _add_submodules(value, reduced[2][1])
             self._on_function(value, reduced[1][1], reduced[2][1])

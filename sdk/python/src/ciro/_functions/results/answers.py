@@ -9,6 +9,7 @@ Invariants
 
 import json
 import tarfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
@@ -68,10 +69,12 @@ def _text(tar: tarfile.TarFile, name: str, job_id: str, max_bytes: int) -> bytes
     return text
 
 
-def _take_files(origin: Origin, copies: list[Any], **others: Any) -> None:
-    """`copies` are those of the directories that the function may write."""
+def _take_files(origin: Origin, copies: list[Any], appended: Sequence[str] = (), **others: Any) -> None:
+    """`copies` are those of the directories that the function may write. `appended` are files that it has continued."""
     notes.warn(origin, others)
     for copy, directory in zip(copies, origin.writes, strict=True):
         if not isinstance(copy, Path) or not copy.is_dir():
             raise ValueError(f"it has no copy of {directory}")
-        written.move(copy, directory)
+        for path in written.move(copy, directory, appended):
+            text = f"the function has appended to a file that exists here, and its part is in {printable(str(path))}"
+            origin.warned.once("appended", f"{text}: let each call write its own file")

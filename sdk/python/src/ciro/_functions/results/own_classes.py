@@ -24,7 +24,7 @@ def rebuild(kind: type[Any], content: Any, attributes: Any) -> object:
     if hasattr(kind, "__del__"):
         raise ValueError("it names a class with __del__")
     if issubclass(kind, enum.Flag) and isinstance(content, list):
-        return functools.reduce(operator.or_, (kind[name] for name in content), kind(0))
+        return functools.reduce(operator.or_, (kind(it) if type(it) is int else kind[it] for it in content), kind(0))
     if issubclass(kind, enum.Enum):
         return kind[content]
     if dataclasses.is_dataclass(kind):

@@ -3,11 +3,14 @@
 Invariant: a worker writes only below those directories, and not through a link inside them.
 """
 
+import filecmp
 import os
 import shutil
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path, PurePath
+
+from ..._uploads import digest_of
 
 
 def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
@@ -17,8 +20,12 @@ def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
     return [path.as_posix() for path in paths]
 
 
-def move(copy: Path, to: Path) -> None:
-    """`copy` is a temporary directory that the decoder has made."""
+def move(copy: Path, to: Path, appended: Sequence[str]) -> list[Path]:
+    """`copy` is a temporary directory that the decoder has made.
+
+    A file that the function has only appended to replaces no other. It gets a new name, and those names are returned.
+    """
+    renamed: list[Path] = []
     to.mkdir(parents=True, exist_ok=True)
     for path in sorted(copy.rglob("*")):
         target = to / path.relative_to(copy)
@@ -27,7 +34,12 @@ def move(copy: Path, to: Path) -> None:
         if path.is_dir():
             target.mkdir(exist_ok=True)
             continue
+        is_part = target.as_posix().endswith(tuple(f"/{name}" for name in appended))
+        if is_part and target.is_file() and not filecmp.cmp(path, target, shallow=False):
+            with path.open("rb") as file:
+                renamed.append(target := target.with_name(f"{target.name}.{digest_of(file)[0][:8]}"))
         # Two jobs may write one file, and nobody must find it half written.
         with tempfile.TemporaryDirectory(prefix=".ciro-", dir=target.parent) as beside:
             Path(shutil.move(path, beside)).replace(target)
     shutil.rmtree(copy.parent)
+    return renamed

@@ -58,7 +58,21 @@ class Definitions:
         return make(code, namespace, *others)
 
     def _note_class(self, make: Callable[..., type], *parts: Any) -> type:
-        return self._classes.setdefault(parts[-2], self._of_module(parts) or make(*parts))
+        return self._classes.setdefault(parts[-2], self._of_module(parts) or self._skeleton(make, *parts))
+
+    def _skeleton(self, make: Callable[..., type], *parts: Any) -> type:
+        """The script's hooks for new classes have run on the client, and their effects come with the pickle."""
+        metaclass, bases = (type, parts[0]) if isinstance(parts[0], tuple) else (parts[0], parts[2])
+        hooks = [(kind, "__init_subclass__") for base in bases for kind in base.__mro__]
+        hooks += [(kind, name) for kind in type.mro(metaclass) for name in ("__new__", "__init__")]
+        hidden = {(kind, name): vars(kind)[name] for kind, name in hooks if kind in self._filled and name in vars(kind)}
+        for kind, name in hidden:
+            type.__delattr__(kind, name)
+        try:
+            return make(*parts)
+        finally:
+            for (kind, name), hook in hidden.items():
+                type.__setattr__(kind, name, hook)
 
     def _of_module(self, parts: tuple[Any, ...]) -> type | None:
         """The class that other modules get by their import."""
@@ -74,7 +88,7 @@ class Definitions:
         *first, number, last = parts
         bases = parts[0] if isinstance(parts[0], tuple) else (parts[0], *parts[2])
         key = f"{number} {parts[1]} {[id(it) for it in bases]} {parts[3]}"
-        return self._classes.get(number) or self._of_module(parts) or make(*first, key, last)
+        return self._classes.get(number) or self._of_module(parts) or self._skeleton(make, *first, key, last)
 
     def _fill_class(self, fill: Callable[..., object], kind: type, state: Any) -> None:
         if kind in self._final:

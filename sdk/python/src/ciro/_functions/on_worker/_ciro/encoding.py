@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import collections
+import functools
+import operator
 import os
 import sys
 import types
@@ -30,7 +32,9 @@ def parts_of(value: Any) -> tuple[object, dict[str, object]]:
     kind = type(value)
     base = next((it for it in BASES if isinstance(value, it)), None)
     if is_a(value, "enum", "Flag") and is_own(kind) and value.name not in kind.__members__:
-        return [member.name for member in kind if member in value], {}
+        members = [member for member in kind if member in value]
+        unnamed = value.value & ~functools.reduce(operator.or_, (it.value for it in members), 0)
+        return [*(it.name for it in members), *([unnamed] if unnamed else [])], {}
     if is_a(value, "enum", "Enum"):
         return value.value if base and not is_own(kind) else value.name, {}
     slots = [
@@ -72,6 +76,7 @@ def offset_of(zone: Any) -> str | None:
     return None if (offset := zone.utcoffset(None)) is None else str(datetime.timezone(offset))
 
 
+REBUILDERS = ("__reduce__", "__reduce_ex__", "__setstate__")
 PLAIN_LIBRARIES = {"datetime", "decimal", "fractions", "uuid", "pandas"}
 NAMED_TYPES = {"object", "str", "string", "boolean", "Float32", "Float64"}
 NAMED_TYPES |= {f"{sign}Int{bits}" for sign in ("", "U") for bits in (8, 16, 32, 64)}
@@ -212,7 +217,8 @@ class Encoder:
 
     def _of_library(self, value: Any) -> object:
         if is_a(value, "datetime", "datetime"):
-            return tag("datetime", value.isoformat(), zone_of(value))
+            moment = tag("datetime", value.isoformat(), zone_of(value))
+            return without("the fold of a time", moment) if value.fold and not value.tzinfo else moment
         if is_a(value, "datetime", "time") and value.tzinfo and value.utcoffset() is None:
             return without("the zone of a time", tag("time", value.isoformat()))
         if is_a(value, "datetime", "date", "time"):
@@ -242,7 +248,11 @@ class Encoder:
             if attributes and hasattr(kind, "__dataclass_fields__")
             else self.encode(attributes)
         )
-        return tag("object", kind.__module__, kind.__qualname__, encoded, others)
+        whole = tag("object", kind.__module__, kind.__qualname__, encoded, others)
+        # That of a dataclass with slots only sets the fields.
+        rebuilders = (vars(base).get(name) for base in filter(is_own, kind.__mro__) for name in REBUILDERS)
+        has_own = any(isinstance(it, types.FunctionType) and is_own(it) for it in rebuilders)
+        return without(f"what {kind.__name__} does when it is unpickled", whole) if has_own else whole
 
     def _entries(self, root: str, below: str = "") -> list[object]:
         """The path, the size and the executable bit of each file. A directory has no size. Links are followed."""

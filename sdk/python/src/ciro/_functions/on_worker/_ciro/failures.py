@@ -5,9 +5,19 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 
+from .encoding import is_a
+
 # The fields of built-in exceptions, which are not in their `__dict__`.
 FIELDS = "errno strerror filename filename2 name path msg lineno offset text encoding object start end reason".split()
 TEXT_MAX = 65536
+WITHOUT_TEXT = [
+    ("enum", "Enum"),
+    ("datetime", "date", "time", "timedelta"),
+    ("decimal", "Decimal"),
+    ("fractions", "Fraction"),
+    ("uuid", "UUID"),
+    ("numpy", "number", "bool_"),
+]
 
 
 class Describer:
@@ -37,8 +47,10 @@ class Describer:
             return None
 
     def _plain(self, value: object) -> object:
-        if value is None or type(value) in (bool, int, float):
+        if value is None or has_no_text(value):
             return value
+        if isinstance(value, set | frozenset):
+            return set(map(self._plain, value))
         if isinstance(value, bytes):
             return self._clean(value.decode(errors="surrogateescape")).encode(errors="surrogateescape")
         if isinstance(value, dict):
@@ -54,4 +66,10 @@ class Describer:
 
 
 def is_plain(value: object) -> bool:
-    return value is None or isinstance(value, int | float | str | bytes | list | tuple | dict | os.PathLike)
+    kinds = (str, bytes, list, tuple, dict, set, frozenset, os.PathLike)
+    return value is None or has_no_text(value) or isinstance(value, kinds)
+
+
+def has_no_text(value: object) -> bool:
+    """Such a value cannot have a secret, and stays as it is."""
+    return isinstance(value, int | float | complex) or any(is_a(value, *kinds) for kinds in WITHOUT_TEXT)

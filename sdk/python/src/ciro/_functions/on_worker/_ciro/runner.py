@@ -179,8 +179,10 @@ def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str
         os.chdir(files)
         journal.add(result)
     if watch:
-        left = left_files.since(before, encoder.copied)
-        journal.write_notes({"left": left, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
+        left, appended = left_files.since(before, encoder.copied), watch.take_appended(settings["writes"])
+        journal.write_notes(
+            {"left": left, "appended": appended, "has_downloaded": has_downloaded_model(), **watch.take(secrets)}
+        )
 
 
 def call(arguments: Any, watch: Missed | None) -> object:
