@@ -1,5 +1,6 @@
 """Code that works at home gets that result from workers with their own disks, or the cause and the fix."""
 
+import asyncio
 import concurrent.futures
 import functools
 import importlib
@@ -446,3 +447,54 @@ same = client.function(lambda row: isinstance(row, Row))
 print([list(same.map([Row()], key=os.getcwd())) for _ in range(2)])
 """)
     assert said == "[[True], [True]]\n"
+
+
+def test_a_cache_does_not_answer_for_a_class_that_has_changed(script):
+    text = """
+import dataclasses, functools
+@dataclasses.dataclass(frozen=True)
+class Config:
+    def size(self): return WIDTH
+load = functools.cache(lambda config: config.size())
+run = client.function(keep_warm=60)(lambda config: (load(config), load.cache_info().misses))
+for WIDTH in [1, 1, 100]: print(run.remote(Config()))
+"""
+    assert script(text) == "(1, 1)\n(1, 1)\n(100, 1)\n"
+
+
+SETTINGS = "class Settings: rate = 1\nsettings, TABLE = Settings(), {}\ndef train(): return settings.rate, dict(TABLE)"
+
+
+def test_an_imported_object_is_the_one_of_its_module(script):
+    Path("lib.py").write_text(SETTINGS)
+    said = script("""
+import pickle
+from lib import TABLE, settings, train
+class Saved: pass
+def run(rate):
+    settings.rate = TABLE["rate"] = rate
+    return train(), bool(pickle.dumps(Saved()))
+with client.executor() as pool: print(list(pool.map(run, [2, 3])))
+""")
+    assert said == "[((2, {'rate': 2}), True), ((3, {'rate': 3}), True)]\n"
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "from lib import settings as own\nown.rate = 5",
+        "import functools\n@functools.cache\ndef main():\n    import lib\n    lib.settings.rate = 5\nmain()",
+        "import lib\n_ih = ['lib.settings.rate = 5']\nexec(_ih[0])",
+    ],
+)
+def test_each_form_of_an_assignment_to_a_module_is_named(script, lines):
+    Path("lib.py").write_text(SETTINGS)
+    assert "lib.settings.rate was changed" in script(f"{lines}\nfrom lib import train\nclient.function(train).remote()")
+
+
+def test_a_cancelled_coroutine_is_an_exception_and_is_not_repeated(ciro):
+    def cancelled():
+        raise asyncio.CancelledError
+
+    with pytest.raises(RemoteError, match="CancelledError"):
+        ciro.function(cancelled).remote()

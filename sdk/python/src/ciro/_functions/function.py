@@ -91,6 +91,8 @@ class Wrapper(Generic[P, R]):
             names = names or self._positional_names(args, kwargs)
             frozen.append(pickling.freeze(args, kwargs))
             parameters.append(dict(zip(names, args, strict=False), **kwargs))
+        if options.get("keep_warm"):
+            pickling.note_argument_classes()
         template = Work(name, function, pickling.captured, [], options, budget)
 
         async def submit(places: Sequence[int], key: str | None) -> AsyncCalls[R]:

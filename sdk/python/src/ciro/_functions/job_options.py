@@ -2,7 +2,6 @@
 
 import functools
 import json
-import linecache
 import logging
 import os
 import platform
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from .._submission import JobOptions
+from .capture.script import texts_of
 from .on_worker._ciro.settings import Context, Settings
 from .options import FunctionOptions, OwnOptions, is_compared, packages_of, saves
 from .packages import bundle, installed
@@ -76,7 +76,7 @@ def context_now() -> Context:
     context: Context = {}
     if levels := _log_levels():
         context["log_levels"] = levels
-    if variables := [name for name in _names_in(_script()) if name in os.environ]:
+    if variables := [name for name in _names_in("\n".join(texts_of(sys.modules["__main__"]))) if name in os.environ]:
         context["variables"] = variables
     return context
 
@@ -96,14 +96,6 @@ def _log_levels() -> dict[str, int]:
 def _is_of_library(logger: str) -> bool:
     module = sys.modules.get(logger.partition(".")[0])
     return module is not None and installed.is_installed_path(Path(vars(module).get("__file__") or ""))
-
-
-def _script() -> str:
-    """In a notebook, the cells that have run."""
-    script = vars(sys.modules["__main__"])
-    if path := script.get("__file__"):
-        return "".join(linecache.getlines(path))
-    return "\n".join(map(str, cells)) if isinstance(cells := script.get("_ih"), list) else ""
 
 
 @functools.lru_cache(1)

@@ -200,7 +200,7 @@ class Launcher:
 
     def _prepare(self, work: Work, own: OwnModules, machine: str) -> bundle.Packages:
         """Blocks."""
-        modules.warn_of_changes(own, self._warned)
+        modules.warn_of_changes(own, work.captured, self._warned)
         if work.pool:
             work.pool.modules.update(work.captured.modules, own.imports)
         packages = choice.for_calls(work.captured, work.options, work.pool.modules if work.pool else (), machine)
@@ -242,6 +242,10 @@ class Launcher:
         context = context_now()
         if work.captured.classes_by_value and (imported := own.imported_definers()):
             context["imported"] = imported
+        if aliases := own.aliases(work.captured.globals):
+            context["aliases"] = aliases
+        if work.captured.argument_classes:
+            context["argument_classes"] = work.captured.argument_classes
         if work.pool:
             context["is_executor"], context["executor_id"] = True, work.pool.id if is_kept else ""
         return [{"name": CONTEXT, **await self._known.upload(json.dumps(context).encode())}] if context else []

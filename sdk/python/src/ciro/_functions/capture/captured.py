@@ -15,6 +15,10 @@ class Captured:
         # The name of each random generator by its state, and how many calls have it in their arguments.
         self.generators: dict[bytes, str] = {}
         self.generators_in_calls = collections.Counter[bytes]()
+        # The globals of the function that can change, by their module and name.
+        self.globals: dict[tuple[str, str], object] = {}
+        # The digest of the classes that only arguments have. Only a function with `keep_warm` needs it.
+        self.argument_classes = ""
         self.warnings: list[str] = []
         # The real path and the lines before a function, by the name of its file on the worker.
         self.places: dict[str, tuple[str, int]] = {}

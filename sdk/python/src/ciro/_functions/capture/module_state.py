@@ -8,26 +8,25 @@ import ast
 import contextlib
 import functools
 import inspect
-import linecache
 import sys
 import types
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any
+
+from .script import texts_of
 
 _FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 
 
-def changed(sources: Mapping[str, bytes], scripts: Iterable[str]) -> list[str]:
-    """The dotted names of the changed values in the modules that have these sources."""
+def changed(sources: Mapping[str, bytes], scripts: Iterable[str], sent: Container[str]) -> list[str]:
+    """The dotted names of the changed values in the modules that have these sources.
+
+    `sent` names the functions that run on the worker, whose assignments do not count.
+    """
     loaded = {name: module for name in sources if (module := sys.modules.get(name))}
     found = [f"{name}.{it}" for name, module in loaded.items() for it in _unlike_their_literals(module, sources[name])]
-    found += [it for name in scripts if name in sys.modules for it in _assigned_in(sys.modules[name], loaded)]
+    found += [it for name in scripts if name in sys.modules for it in _assigned_in(sys.modules[name], loaded, sent)]
     return sorted(set(found))
-
-
-def _source_of(module: types.ModuleType) -> str:
-    path = vars(module).get("__file__") or ""
-    return "".join(linecache.getlines(path)) if path.endswith(".py") else ""
 
 
 @functools.lru_cache(1024)
@@ -98,28 +97,33 @@ def _written_at_import(tree: ast.Module) -> Iterator[str]:
                 yield alias or imported
 
 
-def _assigned_in(script: types.ModuleType, own: Mapping[str, types.ModuleType]) -> Iterator[str]:
+def _assigned_in(script: types.ModuleType, own: Mapping[str, types.ModuleType], sent: Container[str]) -> Iterator[str]:
     """For `config.rate = 2`, `config.table["a"] = 2`, and `options.rate = 2` with an object of an own module."""
-    for root, *rest in _targets(_source_of(script)):
-        value = vars(script).get(root)
+    for function, (root, *rest) in (it for text in texts_of(script) for it in _targets(text)):
+        # A function may import the module itself.
+        value = None if function in sent else vars(script).get(root, own.get(root))
         if isinstance(value, types.ModuleType):
             yield from [".".join([value.__name__, *rest])] if value.__name__ in own else []
         elif value is not None:
-            holders = (name for name, module in own.items() if module is not script and vars(module).get(root) is value)
-            yield from (".".join([name, root, *rest]) for name in holders)
+            for name, module in ((name, it) for name, it in own.items() if it is not script):
+                yield from (".".join([name, key, *rest]) for key, it in list(vars(module).items()) if it is value)
 
 
-@functools.lru_cache(64)
-def _targets(source: str) -> list[list[str]]:
-    """The names in each target that is an attribute or an item. Those in decorated functions may run on the worker."""
-    targets, left = [], list[ast.AST]([_parsed(source)])
+@functools.lru_cache(1024)
+def _targets(source: str) -> list[tuple[str, list[str]]]:
+    """The names in each target that is an attribute or an item, with the innermost function that it is in."""
+    targets, left = [], list[tuple[str, ast.AST]]([("", _parsed(source))])
     while left:
-        node = left.pop()
-        left += [] if isinstance(node, _FUNCTIONS) and node.decorator_list else ast.iter_child_nodes(node)
+        function, node = left.pop()
+        # One that `Client.function` decorates may run on the worker.
+        if isinstance(node, _FUNCTIONS) and any("function" in ast.unparse(it) for it in node.decorator_list):
+            continue
+        function = node.name if isinstance(node, _FUNCTIONS) else function
+        left += [(function, it) for it in ast.iter_child_nodes(node)]
         if isinstance(node, ast.Attribute | ast.Subscript) and isinstance(node.ctx, ast.Store):
             names: list[str] = []
             inner: ast.expr = node
             while isinstance(inner, ast.Attribute | ast.Subscript):
                 names, inner = [inner.attr, *names] if isinstance(inner, ast.Attribute) else [], inner.value
-            targets += [[inner.id, *names]] if isinstance(inner, ast.Name) else []
+            targets += [(function, [inner.id, *names])] if isinstance(inner, ast.Name) else []
     return targets

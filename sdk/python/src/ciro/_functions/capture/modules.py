@@ -16,7 +16,7 @@ import marshal
 import shutil
 import sys
 import tempfile
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
@@ -27,6 +27,7 @@ from ..known_uploads import stamp_of_files
 from ..packages import installed
 from ..warned import Warned
 from . import module_state
+from .captured import Captured
 from .sources import Source, read, spec_of
 from .stand_ins import defining_modules
 
@@ -65,6 +66,21 @@ class OwnModules:
             if module in defining_modules and module != source.module
         }
         return sorted(imports & {source.module for source in self.sources.values()})
+
+    def aliases(self, used: Mapping[tuple[str, str], object]) -> list[list[str]]:
+        """For each used global that one of these modules has too: its module and name, and those there."""
+        loaded = [
+            (it.module, vars(sys.modules[it.module]))
+            for it in self.sources.values()
+            if used and it.module in sys.modules
+        ]
+        places = {
+            id(it): [module, name]
+            for module, names in loaded
+            if module not in defining_modules
+            for name, it in list(names.items())
+        }
+        return [[*key, *places[id(value)]] for key, value in used.items() if id(value) in places]
 
     def is_reloaded(self) -> bool:
         return any(spec_of(source.module) is not source.spec for source in self.sources.values())
@@ -108,13 +124,14 @@ def collect(used: Iterable[str], exclude: Sequence[str]) -> OwnModules:
     return own
 
 
-def warn_of_changes(own: OwnModules, warned: Warned) -> None:
+def warn_of_changes(own: OwnModules, captured: Captured, warned: Warned) -> None:
     """Names what differs between the loaded modules and those that a worker imports. Blocks."""
     for module in (source.module for source in own.sources.values() if source.is_edited):
         text = f"the file of {module} was edited after its import, and workers get the new text"
         warned.once(f"edited {module}", f"{text}: use importlib.reload({module}), or restart")
     texts = {it.module: it.content for it in own.sources.values() if it.spec and not it.is_edited}
-    for name in module_state.changed(texts, ["__main__", *defining_modules]) if texts else []:
+    sent = {name.strip("<'>") for name in captured.places}
+    for name in module_state.changed(texts, ["__main__", *defining_modules], sent) if texts else []:
         text = f"{name} was changed after its import, and workers import its module again: pass it as an argument"
         warned.once(name, text)
 

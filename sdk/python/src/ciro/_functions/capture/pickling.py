@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import hashlib
 import io
 import pickle
 import sys
@@ -30,6 +31,7 @@ class Pickling:
     def __init__(self) -> None:
         self.captured = Captured()
         self._namespaces: dict[object, dict[str, Any]] = {}
+        self._of_function: set[type] = set()
 
     def dump_function(self, function: object) -> bytes:
         """Two pickles: the function, and the list of the functions and classes that have gone with it."""
@@ -66,6 +68,12 @@ class Pickling:
             return (args, kwargs), frozenset()
         return self._dump_arguments(args, kwargs, large), frozenset(large)
 
+    def note_argument_classes(self) -> None:
+        """A kept process may have cached what an earlier definition of such a class has computed."""
+        by_value = self.captured.classes_by_value - self._of_function
+        if kinds := [it for it in self.captured.classes if it in by_value]:
+            self.captured.argument_classes = hashlib.sha256(Pickling().dump_function(kinds)).hexdigest()
+
     def _dump_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], large: list[Large] | None) -> bytes:
         file = io.BytesIO()
         pickler = _ArgumentPickler(file, self.captured, large)
@@ -82,6 +90,8 @@ class Pickling:
 
     def _note(self, picklers: list[Pickler]) -> None:
         self.captured.generators = _unseeded(picklers)
+        self.captured.globals = _changeable_globals(_functions_of(picklers))
+        self._of_function = set(self.captured.classes_by_value)
         self.captured.warnings = [*unreached.warnings_for(_functions_of(picklers), self.captured.classes_by_value)]
         self._namespaces = {name: it for pickler in reversed(picklers) for name, it in pickler.namespaces.items()}
 
@@ -117,6 +127,16 @@ def plain_state_of(function: object) -> object:
 
 def _functions_of(picklers: list[Pickler]) -> list[types.FunctionType]:
     return [it for pickler in picklers for it in pickler.by_value if isinstance(it, types.FunctionType)]
+
+
+def _changeable_globals(functions: list[types.FunctionType]) -> dict[tuple[str, str], object]:
+    return {
+        (function.__globals__.get("__name__", ""), name): value
+        for function in functions
+        for name in names_in(function.__code__)
+        if type(value := function.__globals__.get(name)) not in {*IMMUTABLE, tuple, types.FunctionType}
+        and not isinstance(value, type | types.ModuleType)
+    }
 
 
 def _unseeded(picklers: list[Pickler]) -> dict[bytes, str]:

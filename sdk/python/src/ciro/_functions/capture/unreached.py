@@ -15,8 +15,9 @@ def warnings_for(functions: list[types.FunctionType], classes: Collection[type])
     if "__subclasses__" in names:
         for left in (it for kind in classes for it in type.__subclasses__(kind) if it not in classes):
             yield f"the function lists subclasses, and {left.__name__} does not go with it: name that class in it"
-    for function in functions if "globals" in names else ():
-        texts = _texts_in(function.__code__) if "globals" in names_in(function.__code__) else ()
+    for function in functions:
+        own = set(names_in(function.__code__))
+        texts = _texts_in(function.__code__) if "globals" in own or {"modules", "__name__"} <= own else ()
         for name in (it for it in texts if it in function.__globals__ and it not in names and not it.startswith("__")):
             yield f"the function looks for {name} in globals(), so it does not go with it: use the plain name"
 

@@ -6,11 +6,13 @@ It hooks into the functions with which cloudpickle rebuilds them, so the pickles
 from __future__ import annotations
 
 import importlib
+import sys
 import types
 import weakref
 from collections.abc import Callable
 from typing import Any
 
+from . import aliases
 from .namespaces import name_of
 
 # By the name of a function of cloudpickle. Each gets that function, and its arguments.
@@ -36,13 +38,19 @@ class Definitions:
         fill: Hooks = {"_make_function": self._note_globals, "_class_setstate": self._fill_class}
         return {**fill, **dict.fromkeys(MAKE_CLASS, self._note_class)}
 
-    def complete(self, used_globals: list[tuple[Namespace, Namespace]]) -> None:
+    def complete(self, used_globals: list[tuple[Namespace, Namespace]], joined: list[list[str]]) -> None:
         """Call it when the function is loaded, with the globals of the part that is loaded for each call."""
         for namespace, values in used_globals:
             namespace.update(values)
         in_order = [*(namespace for namespace, _ in used_globals), *self._made]
         self._globals = {name_of(it): (it, frozenset(it)) for it in reversed(in_order)}
         self._final += self._classes.values()
+        for namespace, _ in self._globals.values():
+            for _, name, module, attribute in (it for it in joined if it[0] == namespace.get("__name__")):
+                aliases.join(namespace, name, module, attribute)
+            if namespace.get("__name__") == "__main__":
+                # `pickle` and `typing` look there.
+                vars(sys.modules["__main__"]).update({name: it for name, it in namespace.items() if name[:2] != "__"})
 
     def for_arguments(self) -> Hooks:
         return {

@@ -66,7 +66,7 @@ class Loaded:
             first, helpers = unpickler.load(), unpickler.load()
         is_divided = context().get("is_executor")
         self._lasting, used_globals, self._callable = first if is_divided else ([first], [], None)
-        self._definitions.complete(used_globals)
+        self._definitions.complete(used_globals, context().get("aliases", []))
         self.sent = helpers if is_divided else [first, *helpers]
         if len(self.sent) > 1:
             name_for_pools(self.sent)

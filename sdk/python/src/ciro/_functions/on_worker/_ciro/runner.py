@@ -170,9 +170,9 @@ def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str
     for arguments in calls[first:]:
         try:
             result: object = {"value": encode(call(arguments, watch))}
-        except (Exception, SystemExit) as error:
+        except BaseException as error:
             # The function may have forked, and this is its child.
-            if os.getpid() != process:
+            if os.getpid() != process or isinstance(error, KeyboardInterrupt):
                 raise
             journal.drop_bytes()
             result = describer.describe(error)

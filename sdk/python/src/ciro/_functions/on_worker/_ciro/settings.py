@@ -34,6 +34,10 @@ class Context(TypedDict, total=False):
     executor_id: str
     # The modules whose classes are pickled by value, and that other modules import too.
     imported: list[str]
+    # A module and a global of the function, and then the own module and the name under which that has the same object.
+    aliases: list[list[str]]
+    # Jobs with different ones share no process either.
+    argument_classes: str
     # By the names of the loggers.
     log_levels: dict[str, int]
     # The client's variables that its script names.
