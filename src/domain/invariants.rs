@@ -43,6 +43,7 @@ pub fn check(state: &State) {
     assert!(state.shares.are_used(), "a flow without jobs has a share");
     state.jobs.iter().for_each(|(id, job)| check_job(state, *id, job));
     state.workers().for_each(|worker| check_worker(state, worker));
+    assert_eq!(state.present_workers, state.workers().filter(|worker| worker.is_present()).count());
     check_queues(state);
     check_sums(state);
     check_journal(state);

@@ -29,6 +29,7 @@ named_enum! {
         BilledMore = "billed_more",
         LacksData = "lacks_data",
         Unsigned = "unsigned",
+        Outbid = "outbid",
         NoRoom = "no_room",
     }
 }
@@ -68,6 +69,7 @@ impl Refusal {
             Self::LacksData => "another worker has the job's files or its image, and asks no more",
             Self::TrialOfAnother => "the job is the trial of a new worker",
             Self::Unsigned => "its bid has no valid signature",
+            Self::Outbid => "a better bid won that round, and could not be awarded",
             Self::NoRoom => "its free slots went to jobs ahead in the queue",
         };
         clause.to_owned()

@@ -252,8 +252,7 @@ impl State {
             IdempotencyKeys::from_parts(idempotency_keys).ok_or_else(|| damaged("a forgotten job is listed twice"))?;
         let journal = Journal::from_parts(head.journal_last_seq, head.cursors, entries, head.passed)
             .ok_or_else(|| damaged("journal does not fit its numbers"))?;
-        check_jobs(&jobs, &workers, head.now)?;
-        check_bytes(&jobs, &payloads, &outputs)?;
+        check_jobs(&jobs, &workers, head.now).and_then(|()| check_bytes(&jobs, &payloads, &outputs))?;
         let mut shares = ClientShares::from_parts(head.virtual_now, head.awards, passes);
         let index = Index::build(jobs.iter().map(|(_, job)| job), head.now, head.level, &mut shares);
         check_shares(&shares, head.shares)?;
@@ -276,6 +275,7 @@ impl State {
             outputs,
             ballots,
             idempotency_keys,
+            present_workers: workers.iter().filter(|(_, worker)| worker.is_present()).count(),
             workers,
             rules: head.rules,
             journal,

@@ -136,6 +136,8 @@ pub struct State {
     pub(super) ballots: Map<(JobId, Digest), Arc<[u8]>>,
     pub(super) idempotency_keys: IdempotencyKeys,
     pub(super) workers: Map<WorkerId, Arc<Worker>>,
+    /// The number of workers that are not offline. It is computed, like the indexes.
+    pub(super) present_workers: usize,
     pub(super) rules: Rules,
     pub(super) journal: Journal,
     pub(super) kafka: Kafka,
@@ -183,6 +185,7 @@ impl State {
             ballots: Map::default(),
             idempotency_keys: IdempotencyKeys::default(),
             workers: Map::default(),
+            present_workers: 0,
             rules: Rules::default(),
             journal: Journal::default(),
             kafka: Kafka::default(),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::cow_map::Map;
+use super::worker::Liveness;
 use super::{JobId, State, Worker, WorkerId};
 
 #[derive(Clone, Default)]
@@ -32,12 +33,18 @@ impl WorkerView {
     }
 }
 
-/// A cluster with more registered workers than this is a crowd.
+/// A cluster with more workers than this is a crowd. Offline ones do not count.
 const CROWD: usize = 64;
+
+impl Worker {
+    pub(super) fn is_present(&self) -> bool {
+        self.verdict != Liveness::Offline
+    }
+}
 
 impl State {
     /// Whether each worker sends its heartbeats to one node, and few of them while it is idle.
     pub fn is_crowd(&self) -> bool {
-        self.workers.len() > CROWD && self.level >= super::feature_level::MARKET
+        self.present_workers > CROWD && self.level >= super::feature_level::MARKET
     }
 }

@@ -16,6 +16,7 @@
 
 mod attendance;
 pub(super) mod auctioneer;
+mod awards;
 pub(super) mod backfill;
 mod backoffs;
 pub(super) mod bid_signatures;

@@ -71,6 +71,7 @@ impl Applier<'_> {
             return Ok(Applied::Unchanged);
         }
         let state = state_without_load(&worker);
+        self.state.present_workers += usize::from(known.is_none() || back);
         self.state.workers.insert(id, Arc::new(worker));
         self.touched.workers.insert(id);
         if known.is_some() {
@@ -111,6 +112,7 @@ impl Applier<'_> {
 
     fn forget(&mut self, id: WorkerId) {
         if let Some(worker) = self.state.workers.remove(&id) {
+            self.state.present_workers -= usize::from(worker.is_present());
             self.remember_departed(&worker);
         }
         self.touched.workers.insert(id);
@@ -145,7 +147,9 @@ impl Applier<'_> {
     /// Changes a worker, if it is still registered, without a journal entry.
     pub(super) fn change_worker(&mut self, id: WorkerId, change: impl FnOnce(&mut Worker)) {
         if let Some(worker) = self.state.workers.get_mut(&id) {
+            self.state.present_workers -= usize::from(worker.is_present());
             change(Arc::make_mut(worker));
+            self.state.present_workers += usize::from(worker.is_present());
             self.touched.workers.insert(id);
         }
     }

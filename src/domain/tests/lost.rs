@@ -110,3 +110,14 @@ fn the_smallest_single_change_is_found_for_each_requirement() {
     let told = single_changes(&near, workers);
     assert_eq!((told[0].would_do.as_str(), told[0].workers), ("31", 1));
 }
+
+#[test]
+fn only_present_workers_make_a_crowd() {
+    let levels = (2..=crate::feature_level::MARKET).map(|to| Command::RaiseLevel { to });
+    let mut commands = Vec::from_iter(levels.chain((0..65).map(|number| register(worker(number), 1))));
+    let offline = Command::SetLiveness { worker: worker(7), liveness: crate::worker::Liveness::Offline };
+    for (command, is_crowd) in [(register(worker(7), 2), true), (offline, false), (register(worker(7), 2), true)] {
+        commands.push(command);
+        assert_eq!(state(commands.clone()).is_crowd(), is_crowd);
+    }
+}

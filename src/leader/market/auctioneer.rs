@@ -346,7 +346,8 @@ impl Auctioneer {
         let mut late: BTreeSet<JobId> = overpriced.map(|(bid, _)| bid.job).collect();
         late = round.jobs.iter().filter(|job| late.contains(&job.id) && is_late(job)).map(|job| job.id).collect();
         let told = sifted.refused.iter().filter(|(bid, why)| *why != Refusal::AboveOffer || !late.contains(&bid.job));
-        let lost = sifted.kept.iter().map(|bid| (bid, Refusal::NoRoom)).chain(told.map(|(bid, why)| (bid, *why)));
+        let lost = sifted.kept.iter().map(|bid| (bid, sifted.dropped.why_lost(bid)));
+        let lost = lost.chain(told.map(|(bid, why)| (bid, *why)));
         let unplaced = round.unplaced(&wins, lost, &sifted.waits, answers.len());
         let jobs: BTreeMap<JobId, &Arc<Job>> = round.jobs.iter().map(|job| (job.id, job)).collect();
         for (job, win) in wins.iter().filter_map(|win| Some((jobs.get(&win.job)?, win))) {
@@ -359,6 +360,7 @@ impl Auctioneer {
         }
         self.pending_awards.reserved.extend(reserved);
         let (jobs, took) = (std::mem::replace(&mut round.jobs, waiting), now.saturating_duration_since(open.started));
+        let dropped = sifted.kept.iter().filter_map(|bid| sifted.dropped.of_winner(bid).map(|why| (bid.clone(), why)));
         Decision {
             jobs,
             at: round.at,
@@ -367,7 +369,7 @@ impl Auctioneer {
             unpayable,
             bids: sifted.kept.len(),
             unplaced,
-            refused: sifted.refused,
+            refused: sifted.refused.into_iter().chain(dropped).collect(),
         }
     }
 

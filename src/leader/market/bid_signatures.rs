@@ -12,6 +12,7 @@ use ciro_domain::refusal::Refusal;
 use ciro_domain::{WorkerId, bid_proof};
 use ciro_mesh as mesh;
 
+use super::awards::Awards;
 use super::round::Round;
 use super::sieve::Sifted;
 
@@ -25,7 +26,7 @@ pub(super) fn award(
 ) -> Vec<Win> {
     let mut signed = BTreeMap::new();
     loop {
-        let mut wins = round.award(&bids.kept);
+        let Awards { mut wins, dropped } = round.award(&bids.kept);
         let mut forgers = BTreeSet::new();
         for win in &mut wins {
             let answer = signed.entry(win.worker).or_insert_with(|| VerifiedBids::check(win.worker, answers));
@@ -35,6 +36,7 @@ pub(super) fn award(
             }
         }
         if forgers.is_empty() {
+            bids.dropped = dropped;
             return wins;
         }
         let unsigned = bids.kept.extract_if(.., |bid| forgers.contains(&bid.worker));

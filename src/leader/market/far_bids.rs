@@ -116,7 +116,7 @@ impl FarWorkers {
 
 /// The jobs that wait for one of the `awaited` workers. `bids` are the real and the expected ones that may win.
 pub(super) fn reserve(round: &Round, bids: &[Bid], awaited: &BTreeSet<WorkerId>) -> Reservations {
-    let wins = round.award(bids);
+    let wins = round.award(bids).wins;
     let mut wanted = round.with_valid_bids(bids.iter().filter(|bid| !awaited.contains(&bid.worker)));
     wanted.extend(wins.iter().map(|win| win.job));
     let unwanted = round.jobs.iter().filter(|job| !wanted.contains(&job.id) && round.fits_any(job, awaited));

@@ -8,10 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::auction::{Bid, Win};
+use ciro_domain::auction::Bid;
 use ciro_domain::refusal::Refusal;
 use ciro_domain::{Job, JobId, Price, State, WorkerId};
 
+use super::awards::Awards;
 use super::going_price::Group;
 use super::job_bids::{Candidate, JobBids};
 use super::room::FreeWorker;
@@ -44,14 +45,14 @@ impl Purses {
     }
 
     /// Leaves out the awards that cannot be paid together with the earlier ones.
-    pub(super) fn limit(&self, workers: &BTreeMap<WorkerId, FreeWorker>, wins: &mut Vec<Win>) {
+    pub(super) fn limit(&self, workers: &BTreeMap<WorkerId, FreeWorker>, awards: &mut Awards) {
         let mut available = self.available.clone();
-        wins.retain(|win| {
-            let Some((job, client)) = self.jobs.get(&win.job) else { return true };
+        awards.drop_by(|win| {
+            let (job, client) = self.jobs.get(&win.job)?;
             let is_stranger = workers.get(&win.worker).is_none_or(|free| !free.worker.standing.is_trusted);
             let rest = available[client].0.checked_sub(job.needed_for_award(win.price, is_stranger).0);
             available.extend(rest.map(|rest| (*client, Price(rest))));
-            rest.is_some()
+            rest.is_none().then_some(Refusal::CannotBePaid)
         });
     }
 }

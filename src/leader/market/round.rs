@@ -16,6 +16,7 @@ use ciro_domain::unplaced::{GoingPrice, UnplacedRound, lost};
 use ciro_domain::worker::Worker;
 use ciro_domain::{Digest, Job, JobId, State, Timestamp, WorkerId};
 
+use super::awards::{Awards, Dropped};
 use super::fanout::Recipients;
 use super::going_price::Groups;
 use super::pauses::Idle;
@@ -57,39 +58,43 @@ pub(super) fn runs_any(worker: &Worker, kinds: &BTreeSet<&str>) -> bool {
 }
 
 impl Round {
-    /// The auction counts only slots. A job whose resources went to an earlier one of the round waits for the next.
     /// The awards of waiting slots come last: the log would count them against the free slots.
-    pub(crate) fn award(&self, bids: &[Bid]) -> Vec<Win> {
+    pub(crate) fn award(&self, bids: &[Bid]) -> Awards {
         let jobs: Vec<&Job> = self.jobs.iter().map(AsRef::as_ref).collect();
-        let mut wins = auction::award(&jobs, bids, &self.bidders());
-        let (mut jobs, mut winners) = (jobs.into_iter(), BTreeMap::new());
-        wins.retain(|win| {
-            let Some((job, free)) = jobs.find(|job| job.id == win.job).zip(self.free_workers.get(&win.worker)) else {
-                return false;
-            };
-            let free: &mut FreeWorker = winners.entry(win.worker).or_insert_with(|| free.clone());
-            free.has_room_for(job, self.at).then(|| free.take(job, self.at)).is_some()
-        });
-        let waiting = waiting_slots::award(&self.jobs, &self.free_workers, bids, &wins);
-        wins.extend(waiting);
-        self.purses.limit(&self.free_workers, &mut wins);
-        if self.vetting.earned.limits_any() { self.earned_of(wins) } else { wins }
+        let mut awards = Awards { wins: auction::award(&jobs, bids, &self.bidders()), dropped: Dropped::default() };
+        self.keep_within_resources(&mut awards);
+        awards.wins.extend(waiting_slots::award(&self.jobs, &self.free_workers, bids, &awards.wins));
+        self.purses.limit(&self.free_workers, &mut awards);
+        if self.vetting.earned.limits_any() {
+            self.keep_within_earned_slots(&mut awards);
+        }
+        awards
     }
 
-    /// The awards within the slots that their workers have earned. The other jobs wait for the next round.
-    fn earned_of(&self, wins: Vec<Win>) -> Vec<Win> {
-        let jobs = self.jobs_by_id();
-        let mut earned = self.vetting.earned.clone();
-        let mut kept = Vec::new();
-        for win in wins {
-            let Some((job, free)) = jobs.get(&win.job).zip(self.free_workers.get(&win.worker)) else { continue };
-            if self.vetting.limits.get(&job.id).is_none_or(|limit| limit.refusal(job, &free.worker, &earned).is_none())
-            {
+    /// A job's resources may have gone to an earlier one of the round. The wins are in the order of the jobs.
+    fn keep_within_resources(&self, awards: &mut Awards) {
+        let (mut jobs, mut winners) = (self.jobs.iter(), BTreeMap::new());
+        awards.drop_by(|win| {
+            let Some((job, free)) = jobs.find(|job| job.id == win.job).zip(self.free_workers.get(&win.worker)) else {
+                return Some(Refusal::NoRoom);
+            };
+            let free: &mut FreeWorker = winners.entry(win.worker).or_insert_with(|| free.clone());
+            free.has_room_for(job, self.at).then(|| free.take(job, self.at)).is_none().then_some(Refusal::NoResources)
+        });
+    }
+
+    fn keep_within_earned_slots(&self, awards: &mut Awards) {
+        let (jobs, mut earned) = (self.jobs_by_id(), self.vetting.earned.clone());
+        awards.drop_by(|win| {
+            let Some((job, free)) = jobs.get(&win.job).zip(self.free_workers.get(&win.worker)) else {
+                return Some(Refusal::NoRoom);
+            };
+            let refusal = self.vetting.limits.get(&job.id).and_then(|limit| limit.refusal(job, &free.worker, &earned));
+            if refusal.is_none() {
                 earned.take(&free.worker, 1);
-                kept.push(win);
             }
-        }
-        kept
+            refusal
+        });
     }
 
     /// Whether a tailored round tells the worker of the job.

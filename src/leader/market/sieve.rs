@@ -11,6 +11,7 @@ use ciro_domain::refusal::Refusal;
 use ciro_domain::unplaced::GoingPrice;
 use ciro_domain::{JobId, WorkerId};
 
+use super::awards::Dropped;
 use super::expected_bills;
 use super::holders::Holders;
 use super::job_bids::{Candidate, JobBids};
@@ -31,6 +32,8 @@ pub(super) struct Memory {
 pub(crate) struct Sifted {
     pub kept: Vec<Bid>,
     pub refused: Vec<(Bid, Refusal)>,
+    /// The kept bids that have won in vain.
+    pub dropped: Dropped,
     /// The jobs that wait for a cheaper worker.
     pub waits: BTreeMap<JobId, GoingPrice>,
     /// For each class that lacks money, its lowest bid.

@@ -18,6 +18,7 @@ pub(crate) use super::settle::sim as settle;
 use super::{BidMessage, reconcile};
 use ciro_base::soft_state::Heartbeats;
 use ciro_base::wire::proto::mesh::v1 as proto;
+use ciro_domain::unplaced::Why;
 use ciro_domain::worker::Worker;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use ciro_mesh::Audience;
@@ -47,11 +48,19 @@ pub(crate) struct Market {
     rooms: BTreeMap<WorkerId, u32>,
     /// A deliberate defect: too much room is counted.
     pub overcommits: bool,
+    /// The reasons of the bids for the jobs that the last round has left open.
+    pub reasons: Vec<Why>,
 }
 
 impl Market {
     pub fn new(term: u64) -> Self {
-        Self { auctioneer: Auctioneer::new(term, 0, WINDOW), open: None, rooms: BTreeMap::new(), overcommits: false }
+        Self {
+            auctioneer: Auctioneer::new(term, 0, WINDOW),
+            open: None,
+            rooms: BTreeMap::new(),
+            overcommits: false,
+            reasons: vec![],
+        }
     }
 
     pub fn is_open(&self) -> bool {
@@ -111,6 +120,7 @@ impl Market {
         let is_over = |open: &mut OpenRound| self.auctioneer.deadline(open).is_none_or(|deadline| now >= deadline);
         let open = self.open.take_if(is_over)?;
         let decision = self.auctioneer.close(open, now, &mut |_| {});
+        self.reasons = decision.unplaced.iter().flat_map(|(_, it)| &it.cheapest).map(|bid| bid.why.clone()).collect();
         self.award(vec![decision])
     }
 

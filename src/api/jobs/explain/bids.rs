@@ -84,7 +84,8 @@ fn awaits_cheaper(GoingPrice { bill, factor_permille, lowest_left_out, waits_unt
 
 /// Reports that the price is too low if nothing else prevents the assignment.
 fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
-    let price = round.enough().filter(|_| round.cheapest.iter().all(|bid| bid.why != Why::Refused(Refusal::NoRoom)))?;
+    let lacks_room = |bid: &LostBid| matches!(bid.why, Why::Refused(why) if kind_of(why) == "no_room");
+    let price = round.enough().filter(|_| !round.cheapest.iter().any(lacks_room))?;
     let offered = job.ceiling(now).filter(|offered| *offered < price)?;
     let when = match (job.ceiling_reaches(price), job.spec.max_price) {
         (Some(at), _) => format!("it will offer that from {} on", json_format::time(at)),
@@ -155,7 +156,7 @@ fn kind_of(refusal: Refusal) -> &'static str {
         | Refusal::AboveGoingPrice
         | Refusal::DearerBill
         | Refusal::BilledMore => "too_dear",
-        Refusal::NoResources | Refusal::NoRoom => "no_room",
+        Refusal::NoResources | Refusal::Outbid | Refusal::NoRoom => "no_room",
         Refusal::NoPlaceInLot
         | Refusal::SameOwner
         | Refusal::KeepsFailing

@@ -18,7 +18,7 @@ pub fn note(context: &Context, job: &Job, heard: Option<&UnplacedRound>, workers
 /// The cheapest bid that a rule has refused. The job's own reason already covers a lack of room or of money.
 fn refused_bid(round: &UnplacedRound) -> Option<(WorkerId, Refusal)> {
     round.cheapest.iter().find_map(|bid| match bid.why {
-        Why::Refused(Refusal::NoRoom | Refusal::AboveOffer) | Why::Unfit(_) => None,
+        Why::Refused(Refusal::NoRoom | Refusal::Outbid | Refusal::AboveOffer) | Why::Unfit(_) => None,
         Why::Refused(why) => Some((bid.worker, why)),
     })
 }

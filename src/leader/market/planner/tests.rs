@@ -91,7 +91,7 @@ fn a_job_that_a_worker_without_more_room_bid_for_is_wanted() {
     let (jobs, now, mut planner) = ([1, 2, 3, 4].map(|n| JobId([n; 16])), clock::instant(), RoundPlanner::default());
     let round = plan(&mut planner, &fixtures::state(WORKER, 2, jobs, vec![]), now);
     let bids = [jobs[0], jobs[1], jobs[2]].map(bid);
-    planner.backoffs.update(&round, &planner.fleet, (&bids, &round.award(&bids)[..1]), ResponseRate::InTime, now);
+    planner.backoffs.update(&round, &planner.fleet, (&bids, &round.award(&bids).wins[..1]), ResponseRate::InTime, now);
     assert_eq!(jobs.map(|job| planner.backoffs.was_unwanted(job)), [false, false, false, true]);
 }
 

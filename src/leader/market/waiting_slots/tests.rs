@@ -49,7 +49,7 @@ fn winners(workers: &[(u32, u32)], expected_ms: &[u32]) -> Vec<Option<u8>> {
         groups: Default::default(),
         purses: Default::default(),
     };
-    let wins = round.award(&bids);
+    let wins = round.award(&bids).wins;
     round.jobs.iter().map(|job| wins.iter().find(|win| win.job == job.id).map(|win| win.worker.0[0])).collect()
 }
 

@@ -3,6 +3,7 @@
 use ciro_domain::access::ClientId;
 use ciro_domain::invariants;
 use ciro_domain::ledger::Balance;
+use ciro_domain::unplaced::Why;
 
 use super::hands::HONEST_PER_HOUR;
 use super::*;
@@ -45,6 +46,21 @@ fn a_batch_runs_as_far_as_the_money_goes_and_continues_after_a_credit() {
     cluster.credit(10 * BID);
     let figures = cluster.finish();
     assert_eq!((figures.failed, cluster.balance().spent.0), (0, figures.bill));
+}
+
+#[test]
+fn a_winner_that_is_dropped_has_its_reason_and_the_other_bids_are_outbid() {
+    let reasons = |mut cluster: Cluster, options: fn(&mut JobSpec)| {
+        cluster.credit(BID + 20_000);
+        cluster.submit_some(6, options);
+        cluster.step();
+        let name = |why: &Why| if let Why::Refused(why) = why { why.as_str() } else { "unfit" };
+        std::collections::BTreeSet::from_iter(cluster.rounds.market.reasons.iter().map(name))
+    };
+    assert_eq!(reasons(Cluster::new(1, true), prepaid), ["cannot_be_paid", "outbid"].into());
+    let mut with_new_worker = Cluster::of(1, &[Conduct::HONEST], true);
+    with_new_worker.join(Conduct { slots: 8, ..Conduct::HONEST }, 1);
+    assert_eq!(reasons(with_new_worker, plain), ["outbid", "unearned"].into());
 }
 
 #[test]

@@ -64,7 +64,7 @@ impl Story {
             self.apply(Command::Assign { job, attempt, worker, price, lease_ms: 9, evidence: None });
             job.0[0]
         };
-        round.award(&bids).into_iter().map(assign).collect()
+        round.award(&bids).wins.into_iter().map(assign).collect()
     }
 
     fn round(&mut self) -> Vec<u8> {

@@ -102,7 +102,7 @@ impl Crowd {
             round.jobs.iter().flat_map(|job| asked.iter().map(|worker| bid(job.id, *worker))).collect();
         note_prices(&mut self.planner.fleet, &round.jobs, &asked, &bids);
         let bids = sift(&round, &self.planner.memory, &mut self.planner.trials, bids, self.now).kept;
-        let wins = round.award(&bids);
+        let wins = round.award(&bids).wins;
         self.planner.backoffs.update(&round, &self.planner.fleet, (&bids, &wins), ResponseRate::InTime, self.now);
         for win in &wins {
             self.assign(win.job, win.worker);
@@ -190,7 +190,8 @@ fn the_holder_of_a_file_is_always_asked() {
     let mut crowd = Crowd::of(1_000);
     crowd.submit(fixtures::spec());
     let mut round = crowd.plan();
-    let mut wins = round.award(&[Bid { worker: *round.free_workers.keys().next().unwrap(), ..bid(round.jobs[0].id) }]);
+    let mut wins =
+        round.award(&[Bid { worker: *round.free_workers.keys().next().unwrap(), ..bid(round.jobs[0].id) }]).wins;
     let file = FileRef { sha256: Digest::default(), size: 1 << 30 };
     let mut large = Job::clone(&round.jobs[0]);
     (large.spec.input.sha256, large.spec.input.size, large.spec.input.uri) =
