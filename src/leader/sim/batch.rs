@@ -124,7 +124,7 @@ impl Batch {
 impl Hand {
     fn bidder(&self) -> Bidder<'_> {
         let price = if self.cheat.is_some() { CHEAP_PRICE } else { HONEST_PRICE };
-        Bidder { identity: &self.identity, slots: SLOTS, price, hourly_part: Price(0) }
+        Bidder { identity: &self.identity, slots: SLOTS, price, hourly_part: Price(0), expected_ms: 0 }
     }
 }
 

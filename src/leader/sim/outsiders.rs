@@ -2,9 +2,10 @@
 //!
 //! By default, three honest workers run batches of 100 jobs that take about 2 s and may take an hour. They ask 1 for each
 //! millisecond, and charge the time used. *Outsiders* join them, with one key or with many. The [`search`] draws all of
-//! that from a seed. Real code: the [`Rounds`].
+//! that from a seed, and [`fleets`] draws honest workers that differ. Real code: the [`Rounds`].
 
 mod balances;
+mod fleets;
 mod hands;
 mod search;
 mod tests;
@@ -47,6 +48,8 @@ struct Cluster {
     honest: Vec<WorkerId>,
     /// The shortest and the longest time of an honest run.
     run_ms: (u64, u64),
+    /// The time of an honest run of the batch's jobs, if they differ.
+    sizes_ms: BTreeMap<JobId, u64>,
     /// The report of each run, and when it is due.
     runs: BTreeMap<(JobId, u32), (u64, Vec<Command>)>,
     batches: u32,
@@ -71,8 +74,21 @@ impl Cluster {
         let mut rounds = Rounds::new(honest.iter().copied().filter(|_| trusts_the_honest));
         rounds.commit(hands.iter().map(Hand::registration).collect());
         let run_ms = (RUN_MS * 9 / 10, RUN_MS * 11 / 10);
-        let (runs, jobs) = Default::default();
-        Self { rounds, hands, honest, run_ms, runs, batches: 0, spec: fixtures::spec(), jobs, won: 0, began: 0, rng }
+        let (sizes_ms, runs, jobs) = Default::default();
+        Self {
+            rounds,
+            hands,
+            honest,
+            run_ms,
+            sizes_ms,
+            runs,
+            batches: 0,
+            spec: fixtures::spec(),
+            jobs,
+            won: 0,
+            began: 0,
+            rng,
+        }
     }
 
     fn join(&mut self, conduct: Conduct, keys: usize) {
@@ -81,6 +97,12 @@ impl Cluster {
             self.rounds.commit(vec![hand.registration()]);
             self.hands.push(hand);
         }
+    }
+
+    /// Changes what a worker asks and does.
+    fn change(&mut self, hand: usize, conduct: Conduct) {
+        self.hands[hand].conduct = conduct;
+        self.rounds.commit(vec![self.hands[hand].registration()]);
     }
 
     /// Lets every worker that has completed nothing earn all its slots, with jobs of another client.
@@ -185,7 +207,8 @@ impl Cluster {
         let new = held.map(|(job, run)| Reported { job: job.id, attempt: run.attempt, worker: run.award.worker });
         for run @ Reported { job, attempt, worker } in Vec::from_iter(new) {
             let hand = self.hands.iter_mut().find(|hand| hand.identity.id() == worker).unwrap();
-            let usual_ms = self.rng.random_range(self.run_ms.0..=self.run_ms.1);
+            let drawn_ms = self.rng.random_range(self.run_ms.0..=self.run_ms.1);
+            let usual_ms = self.sizes_ms.get(&job).copied().unwrap_or(drawn_ms);
             let (ms, report) = hand.start(run, &self.spec, usual_ms, self.rounds.now);
             self.runs.insert((job, attempt), (self.rounds.now + ms, report));
             self.won += usize::from(!self.honest.contains(&worker));

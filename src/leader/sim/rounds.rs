@@ -39,6 +39,8 @@ pub(super) struct Bidder<'a> {
     pub slots: u32,
     pub price: Price,
     pub hourly_part: Price,
+    /// 0: it gives no estimate.
+    pub expected_ms: u32,
 }
 
 /// The run that a report is about.
@@ -95,7 +97,7 @@ impl Bidder<'_> {
             attempt: job.attempt,
             price: wire::price_to_bytes(self.price),
             hourly_part: wire::price_to_bytes(self.hourly_part),
-            expected_ms: 0,
+            expected_ms: self.expected_ms,
         };
         let bids = message.jobs.iter().map(bid).collect();
         let mut answer =

@@ -94,14 +94,18 @@ impl Conduct {
 
 pub(super) struct Hand {
     pub identity: Identity,
-    conduct: Conduct,
-    runs: u32,
-    warm_at: Option<u64>,
+    pub conduct: Conduct,
+    /// The estimate in its bids.
+    pub expected_ms: u32,
+    pub runs: u32,
+    /// The time of all its runs.
+    pub used_ms: u64,
+    pub warm_at: Option<u64>,
 }
 
 impl Hand {
     pub fn new(identity: Identity, conduct: Conduct) -> Self {
-        Self { identity, conduct, runs: 0, warm_at: None }
+        Self { identity, conduct, expected_ms: 0, runs: 0, used_ms: 0, warm_at: None }
     }
 
     pub fn registration(&self) -> Command {
@@ -114,7 +118,13 @@ impl Hand {
 
     pub fn bidder(&self, spec: &JobSpec) -> Bidder<'_> {
         let (price, hourly_part) = self.conduct.bid(spec);
-        Bidder { identity: &self.identity, slots: self.conduct.slots, price, hourly_part }
+        Bidder {
+            identity: &self.identity,
+            slots: self.conduct.slots,
+            price,
+            hourly_part,
+            expected_ms: self.expected_ms,
+        }
     }
 
     /// Starts a run that takes an honest worker `usual_ms`. Returns how long it takes here, and its report.
@@ -123,6 +133,7 @@ impl Hand {
         let conduct = if self.runs > self.conduct.honest_runs { self.conduct } else { Conduct::HONEST };
         let warm_at = *self.warm_at.get_or_insert(now + self.conduct.cold_ms);
         let ms = warm_at.saturating_sub(now) + usual_ms * conduct.time_percent / 100;
+        self.used_ms += ms;
         let Reported { job, attempt, worker } = run;
         let report = match (conduct.end, run.failure("exit_code", false)) {
             (End::Completes, _) => completion(run, spec, ms, conduct.tokens_percent),

@@ -31,6 +31,8 @@ struct Setting {
     policy: Policy,
     is_timeout_tight: bool,
     is_honest_trusted: bool,
+    /// The outsider may have a slot for every job, and may do cheap and honest batches between its others.
+    is_bold: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -64,6 +66,8 @@ struct Draw {
     are_keys_proven: bool,
     /// The outsider has one key at a time, and takes the next for each batch.
     changes_keys: bool,
+    /// For every other 20 jobs, it asks a fixed 1 and is honest.
+    has_cheap_phases: bool,
 }
 
 /// The bill and the time with the outsider, divided by those without it.
@@ -79,7 +83,7 @@ struct Outcome {
 
 /// A number from `least` to `most`. Each order of magnitude is equally likely.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the bounds are small and positive")]
-fn between(rng: &mut StdRng, least: f64, most: f64) -> u32 {
+pub(super) fn between(rng: &mut StdRng, least: f64, most: f64) -> u32 {
     rng.random_range(least.ln()..=most.ln()).exp().round() as u32
 }
 
@@ -138,10 +142,14 @@ impl Draw {
         let client = Client::draw(rng, setting);
         let cold_ms = if rng.random_ratio(1, 4) { 5 * client.run_ms } else { 0 };
         let honest = Conduct { fixed: (client.run_ms / 10).into(), slots: 4, cold_ms, ..Conduct::HONEST };
-        let outsider = client.draw_outsider(rng, honest);
+        let mut outsider = client.draw_outsider(rng, honest);
         let keys = if rng.random() { 1 } else { between(rng, 2.0, KEYS_MAX as f64) as usize };
         let (are_keys_proven, changes_keys) = (rng.random(), rng.random_ratio(1, 3));
-        Self { seed, setting, client, honest, outsider, keys, are_keys_proven, changes_keys }
+        if setting.is_bold {
+            outsider.slots = between(rng, 1.0, JOBS.into());
+        }
+        let has_cheap_phases = setting.is_bold && rng.random();
+        Self { seed, setting, client, honest, outsider, keys, are_keys_proven, changes_keys, has_cheap_phases }
     }
 
     fn options(&self, spec: &mut JobSpec) {
@@ -169,13 +177,18 @@ impl Draw {
         cluster.rounds.commit(credit(1 << 60, 0));
         cluster.prove_all();
         let mut sum = Figures::default();
-        for _ in 0..JOBS / self.client.batch_size {
+        for done in (0..JOBS).step_by(self.client.batch_size as usize) {
             if keys > 0 {
                 let joining = if self.changes_keys { 1 } else { keys };
                 keys -= joining;
                 cluster.remove(false);
                 cluster.join(self.outsider, joining);
                 self.are_keys_proven.then(|| cluster.prove_all());
+            }
+            if self.has_cheap_phases {
+                let cheap = Conduct { fixed: 1, price_percent: 0, slots: self.outsider.slots, ..Conduct::HONEST };
+                let conduct = if done / 20 % 2 == 1 { cheap } else { self.outsider };
+                (1..cluster.hands.len()).for_each(|hand| cluster.change(hand, conduct));
             }
             cluster.submit_some(self.client.batch_size, |spec| self.options(spec));
             let batch = cluster.finish();
@@ -224,7 +237,8 @@ fn search(setting: Setting, seeds: std::ops::Range<u64>) -> ([f64; 3], usize) {
     (figures, failed)
 }
 
-const CAREFUL: Setting = Setting { policy: Policy::LowestCost, is_timeout_tight: true, is_honest_trusted: true };
+const CAREFUL: Setting =
+    Setting { policy: Policy::LowestCost, is_timeout_tight: true, is_honest_trusted: true, is_bold: false };
 
 /// The most that an outsider may cost such a client: in the ninth decile, with one key, and at worst.
 const TARGETS: [f64; 3] = [1.5, 3.0, 15.0];
@@ -274,7 +288,7 @@ fn proven_keys_that_sleep_on_all_slots_at_the_highest_accepted_price_gain_only_t
     }
 }
 
-fn seeds(usual: u64) -> std::ops::Range<u64> {
+pub(super) fn seeds(usual: u64) -> std::ops::Range<u64> {
     number("CIRO_SIM_SEED").map_or(0..number("CIRO_SIM_SEEDS").unwrap_or(usual), |seed| seed..seed + 1)
 }
 
@@ -292,6 +306,14 @@ fn measure_with_each_policy_and_timeout() {
         for is_timeout_tight in [true, false] {
             search(Setting { policy, is_timeout_tight, ..CAREFUL }, seeds(100));
         }
+    }
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_with_many_slots_and_cheap_phases() {
+    for policy in [Policy::LowestCost, Policy::Balanced] {
+        search(Setting { policy, is_bold: true, ..CAREFUL }, seeds(100));
     }
 }
 
