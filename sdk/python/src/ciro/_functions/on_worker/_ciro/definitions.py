@@ -70,7 +70,7 @@ class Definitions:
 
     def _skeleton(self, make: Callable[..., type], *parts: Any) -> type:
         """The script's hooks for new classes have run on the client, and their effects come with the pickle."""
-        metaclass, bases = (type, parts[0]) if isinstance(parts[0], tuple) else (parts[0], parts[2])
+        metaclass, bases = origins_of(parts)
         hooks = [(kind, "__init_subclass__") for base in bases for kind in base.__mro__]
         hooks += [(kind, name) for kind in type.mro(metaclass) for name in ("__new__", "__init__")]
         hidden = {(kind, name): vars(kind)[name] for kind, name in hooks if kind in self._filled and name in vars(kind)}
@@ -94,8 +94,8 @@ class Definitions:
     def _make_class(self, make: Callable[..., type], *parts: Any) -> type:
         """The ids count from 0 in each submission. So a class that only arguments have is known by more than that."""
         *first, number, last = parts
-        bases = parts[0] if isinstance(parts[0], tuple) else (parts[0], *parts[2])
-        key = f"{number} {parts[1]} {[id(it) for it in bases]} {parts[3]}"
+        metaclass, bases = origins_of(parts)
+        key = f"{number} {parts[1]} {[id(it) for it in (metaclass, *bases)]} {parts[3]}"
         return self._classes.get(number) or self._of_module(parts) or self._skeleton(make, *first, key, last)
 
     def _fill_class(self, fill: Callable[..., object], kind: type, state: Any) -> None:
@@ -118,6 +118,11 @@ class Definitions:
                 return
             state[1]["__globals__"] = {name: it for name, it in state[1]["__globals__"].items() if name not in names}
         fill(function, state)
+
+
+def origins_of(parts: tuple[Any, ...]) -> tuple[type, tuple[type, ...]]:
+    """The metaclass and the bases of a class. An enum's parts begin with its bases."""
+    return (type, parts[0]) if isinstance(parts[0], tuple) else (parts[0], types.resolve_bases(parts[2]))
 
 
 def is_same(known: object, code: types.CodeType, namespace: Namespace) -> bool:
