@@ -5,9 +5,10 @@
 
 use ciro_domain::auction::{Evidence, ScoredBid};
 use ciro_domain::bid_proof::Proof;
+use ciro_domain::ranking::{RankedBid, Ranking, units};
 use ciro_domain::run::Run;
-use ciro_domain::score::Weights;
-use ciro_domain::{Job, Price};
+use ciro_domain::score::{BidTerms, Weights};
+use ciro_domain::{Job, Price, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -48,6 +49,10 @@ pub struct AwardBody {
     lease_until: String,
     /// How the bids were compared.
     evidence: Option<EvidenceBody>,
+    /// The comparison by expected bills, which has decided if it is there. Receipts do not have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    ranking: Option<RankingBody>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -70,8 +75,37 @@ struct ScaleBody {
 }
 
 #[derive(Serialize, ToSchema)]
-#[schema(as = Offer)]
-struct OfferBody {
+#[schema(as = Ranking)]
+struct RankingBody {
+    /// The lowest scored bill above 0, in millionths of a unit.
+    lowest_millionths: String,
+    has_free_bid: bool,
+    /// First the winner's bid, then the best four others.
+    places: Vec<PlaceBody>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = RankedBid)]
+struct PlaceBody {
+    #[serde(flatten)]
+    #[schema(inline)]
+    terms: TermsBody,
+    /// What the leader expected the bid to come to.
+    expected_bill: String,
+    /// The bill that counted. It is lower if the leader hoped that the worker is faster than it has shown.
+    scored_bill: String,
+    /// That bill in millionths of a unit.
+    scored_millionths: String,
+    /// In millionths, lower is better.
+    rank_cost: u32,
+    /// As in an offer, but by the rank cost.
+    #[schema(pattern = "^(won|lost|elsewhere|let_down|held_back)$")]
+    fate: &'static str,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = BidTerms)]
+struct TermsBody {
     worker_id: String,
     price: String,
     /// Expected run time in milliseconds; 0 if the worker did not estimate it.
@@ -87,6 +121,14 @@ struct OfferBody {
     /// region 200000, the same country 100000.
     #[schema(pattern = "^(apart|country|region|operator)$")]
     near: &'static str,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = Offer)]
+struct OfferBody {
+    #[serde(flatten)]
+    #[schema(inline)]
+    terms: TermsBody,
     /// From 0 to 1000, higher is better: 1000 minus a thousandth of the cost.
     score: f64,
     /// In millionths, lower is better.
@@ -114,13 +156,14 @@ struct ProofBody {
 
 impl AwardBody {
     pub fn of(job: &Job, run: &Run) -> Self {
-        Self::with_hourly_part(run, job.hourly_part(run).map(|part| part.amount))
+        let ranking = run.award.opened_evidence().and_then(|evidence| evidence.ranking);
+        let hourly_part = job.hourly_part(run).map(|part| part.amount);
+        Self { ranking: ranking.as_ref().map(RankingBody::of), ..Self::with_hourly_part(run, hourly_part) }
     }
 
     /// For receipts, which name an hourly part only if the bill depends on it.
     pub fn with_hourly_part(run: &Run, hourly_part: Option<Price>) -> Self {
         let award = &run.award;
-        let sealed = award.evidence.as_ref().and_then(|sealed| sealed.open(award.worker, award.price));
         Self {
             attempt: run.attempt,
             worker_id: award.worker.to_string(),
@@ -129,7 +172,8 @@ impl AwardBody {
             assigned_at: json_format::time(award.assigned_at),
             started_at: award.started_at.map(json_format::time),
             lease_until: json_format::time(award.lease_until),
-            evidence: sealed.map(|evidence| EvidenceBody::of(&evidence)),
+            evidence: award.opened_evidence().as_ref().map(EvidenceBody::of),
+            ranking: None,
         }
     }
 }
@@ -145,11 +189,35 @@ impl EvidenceBody {
     }
 }
 
+impl RankingBody {
+    fn of(ranking: &Ranking) -> Self {
+        let place = |bid: &RankedBid| PlaceBody {
+            terms: TermsBody::of(bid.worker, &bid.terms),
+            expected_bill: units(bid.bills.expected).to_string(),
+            scored_bill: units(bid.bills.scored).to_string(),
+            scored_millionths: bid.bills.scored.to_string(),
+            rank_cost: bid.cost,
+            fate: bid.fate.as_str(),
+        };
+        Self {
+            lowest_millionths: ranking.scale.lowest.to_string(),
+            has_free_bid: ranking.scale.has_free_bid,
+            places: ranking.bids.iter().map(place).collect(),
+        }
+    }
+}
+
 impl OfferBody {
     fn of(offer: &ScoredBid) -> Self {
-        let terms = &offer.terms;
+        let terms = TermsBody::of(offer.worker, &offer.terms);
+        Self { terms, score: score(offer.cost), cost: offer.cost, fate: offer.fate.as_str() }
+    }
+}
+
+impl TermsBody {
+    fn of(worker: WorkerId, terms: &BidTerms) -> Self {
         Self {
-            worker_id: offer.worker.to_string(),
+            worker_id: worker.to_string(),
             price: terms.price.to_string(),
             expected_ms: terms.expected_ms,
             load_permille: terms.load_permille,
@@ -157,9 +225,6 @@ impl OfferBody {
             rtt_us: terms.rtt_us,
             preferred: terms.preferred,
             near: terms.near.as_str(),
-            score: score(offer.cost),
-            cost: offer.cost,
-            fate: offer.fate.as_str(),
         }
     }
 }

@@ -8,13 +8,15 @@ use ciro_domain::currency::{self, Currency};
 use serde_json::Value;
 
 /// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
-const FIELDS: [&str; 23] = [
+const FIELDS: [&str; 25] = [
     "price",
     "hourly_part",
     "input_price",
     "output_price",
     "max_price",
     "owed",
+    "expected_bill",
+    "scored_bill",
     "owed_per_job",
     "paid",
     "amount",

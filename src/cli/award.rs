@@ -3,6 +3,7 @@
 //! Only the job's terms are taken from the node without a check. The costs are computed again, the winner is compared
 //! with the other bids, and the winner's signature is checked against its bid. Why a better bid was passed over is
 //! known only from the leader, unless the job's history shows it. The command reports how many such bids there are.
+//! The expected bills of a ranking are the leader's word too.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -11,6 +12,7 @@ use ciro_domain::auction::{self, Evidence, Fate, ScoredBid};
 use ciro_domain::bid_proof::{Head, Leaf, Proof};
 use ciro_domain::job::{Cause, HISTORY_MAX};
 use ciro_domain::price_limit::Escalation;
+use ciro_domain::ranking::{BillScale, Bills, RankedBid, Ranking, units};
 use ciro_domain::score::{BidTerms, Nearness, Policy, Scale, Weights};
 use ciro_domain::state::LIMITS;
 use ciro_domain::{JobId, Price, WorkerId};
@@ -30,6 +32,18 @@ const COLUMNS: &[(&str, &str)] = &[
     ("load", "load_permille"),
     ("reputation", "reputation"),
     ("rtt us", "rtt_us"),
+];
+
+const RANKING_COLUMNS: &[(&str, &str)] = &[
+    ("worker", "worker_id"),
+    ("fate", "fate"),
+    ("rank cost", "rank_cost"),
+    ("price", "price"),
+    ("expected bill", "expected_bill"),
+    ("scored bill", "scored_bill"),
+    ("expected ms", "expected_ms"),
+    ("load", "load_permille"),
+    ("reputation", "reputation"),
 ];
 
 pub(super) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result<(), Failure> {
@@ -66,6 +80,10 @@ pub(super) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result
     } else {
         for award in &awards {
             output::list(award["evidence"]["offers"].as_array().map_or(&[], Vec::as_slice), COLUMNS)?;
+            if let Some(places) = award["ranking"]["places"].as_array() {
+                output::line("\nThe ranking by expected bills, which has decided:")?;
+                output::list(places, RANKING_COLUMNS)?;
+            }
         }
     }
     match judged {
@@ -95,20 +113,22 @@ struct Trusted {
     let_down: usize,
     /// Bids that the award does not record, so they may have been better or not.
     left_out: usize,
+    /// Bids whose expected bills the ranking records.
+    bills: usize,
 }
 
 impl Trusted {
     /// Counts the better bids of the award that began `attempt`. `history` is the job's history.
     fn add(&mut self, evidence: &Evidence, attempt: u32, history: &[Value]) -> Result<(), String> {
-        for offer in auction::passed_over(evidence) {
-            match offer.fate {
+        self.bills += evidence.ranking.as_ref().map_or(0, |ranking| ranking.bids.len());
+        for (worker, fate) in auction::passed_over(evidence) {
+            match fate {
                 Fate::Elsewhere => self.elsewhere += 1,
                 Fate::HeldBack => self.held_back += 1,
-                Fate::LetDown if has_let_down(history, attempt, offer.worker) => {}
+                Fate::LetDown if has_let_down(history, attempt, worker) => {}
                 // A line that is no longer in the history may show it.
                 Fate::LetDown if history.len() >= HISTORY_MAX => self.let_down += 1,
                 Fate::LetDown => {
-                    let worker = offer.worker;
                     return Err(format!(
                         "the bid of {worker} was rejected for an earlier failure of this job, but there was none"
                     ));
@@ -131,7 +151,9 @@ impl Trusted {
             "not verifiable: the leader left out {} before it compared the costs",
             output::counted(self.left_out, "bid")
         );
-        told.chain((self.left_out > 0).then_some(left_out)).collect()
+        let bills =
+            "not verifiable: the expected bills are the leader's word; the ranking follows from them".to_owned();
+        told.chain((self.left_out > 0).then_some(left_out)).chain((self.bills > 0).then_some(bills)).collect()
     }
 }
 
@@ -160,8 +182,13 @@ pub(super) fn judge(deal: &AwardTerms, award: &Value) -> Result<Evidence, String
     let shown = |what: &str| format!("the node's answer has no valid {what}");
     let worker: WorkerId = read(&award["worker_id"]).ok_or_else(|| shown("worker_id"))?;
     let price: Price = read(&award["price"]).ok_or_else(|| shown("price"))?;
-    let evidence = evidence(&award["evidence"]).ok_or_else(|| shown("evidence"))?;
+    let mut evidence = evidence(&award["evidence"]).ok_or_else(|| shown("evidence"))?;
     auction::verify(deal.max_price, &deal.weights, worker, price, &evidence)?;
+    if !award["ranking"].is_null() {
+        let ranking = ranking(&award["ranking"]).ok_or_else(|| shown("ranking"))?;
+        ranking.verify(&deal.weights, &evidence)?;
+        evidence.ranking = Some(ranking);
+    }
     check_scores(&award["evidence"])?;
     let terms = evidence.offers.first().map(|offer| offer.terms).ok_or_else(|| shown("terms"))?;
     let leaf = Leaf { job: deal.job, attempt: deal.attempt, price: terms.price, expected_ms: terms.expected_ms };
@@ -220,30 +247,45 @@ pub(super) fn weights(job: &Value) -> Option<Weights> {
 fn evidence(shown: &Value) -> Option<Evidence> {
     let offers = shown["offers"].as_array()?.iter().map(offer).collect::<Option<Vec<_>>>()?;
     Some(Evidence {
-        left_out: 0,
-        left_out_for: None,
         scale: Scale { price: read(&shown["scale"]["price"])?, expected_ms: number(&shown["scale"]["expected_ms"])? },
         bids: number(&shown["bids"])?,
         offers: offers.into(),
         proof: proof(&shown["proof"]).map(Box::new),
+        ..Evidence::default()
     })
 }
 
 fn offer(shown: &Value) -> Option<ScoredBid> {
-    let fate = shown["fate"].as_str()?;
-    Some(ScoredBid {
-        worker: read(&shown["worker_id"])?,
-        terms: BidTerms {
-            price: read(&shown["price"])?,
-            expected_ms: number(&shown["expected_ms"])?,
-            load_permille: number(&shown["load_permille"])?,
-            reputation: number(&shown["reputation"])?,
-            rtt_us: number(&shown["rtt_us"]),
-            preferred: shown["preferred"].as_bool()?,
-            near: Nearness::ALL.into_iter().find(|known| shown["near"] == known.as_str())?,
-        },
-        cost: number(&shown["cost"])?,
-        fate: Fate::ALL.into_iter().find(|known| known.as_str() == fate)?,
+    let (worker, cost) = (read(&shown["worker_id"])?, number(&shown["cost"])?);
+    Some(ScoredBid { worker, terms: terms(shown)?, cost, fate: fate(shown)? })
+}
+
+fn ranking(shown: &Value) -> Option<Ranking> {
+    let scale =
+        BillScale { lowest: read(&shown["lowest_millionths"])?, has_free_bid: shown["has_free_bid"].as_bool()? };
+    Some(Ranking { scale, bids: shown["places"].as_array()?.iter().map(place).collect::<Option<_>>()? })
+}
+
+/// The expected bill decides nothing, so it is not read.
+fn place(shown: &Value) -> Option<RankedBid> {
+    let (worker, cost) = (read(&shown["worker_id"])?, number(&shown["rank_cost"])?);
+    let scored = read(&shown["scored_millionths"]).filter(|it| read(&shown["scored_bill"]) == Some(units(*it)))?;
+    Some(RankedBid { worker, terms: terms(shown)?, bills: Bills { expected: 0, scored }, cost, fate: fate(shown)? })
+}
+
+fn fate(shown: &Value) -> Option<Fate> {
+    Fate::ALL.into_iter().find(|known| shown["fate"] == known.as_str())
+}
+
+fn terms(shown: &Value) -> Option<BidTerms> {
+    Some(BidTerms {
+        price: read(&shown["price"])?,
+        expected_ms: number(&shown["expected_ms"])?,
+        load_permille: number(&shown["load_permille"])?,
+        reputation: number(&shown["reputation"])?,
+        rtt_us: number(&shown["rtt_us"]),
+        preferred: shown["preferred"].as_bool()?,
+        near: Nearness::ALL.into_iter().find(|known| shown["near"] == known.as_str())?,
     })
 }
 
@@ -298,14 +340,7 @@ mod tests {
         };
         let others = (2..).zip(others).map(|(n, fate)| offer(n, 400, *fate));
         let offers = std::iter::once(offer(1, 500, Fate::Won)).chain(others).collect();
-        Evidence {
-            scale: Scale { price: Price(1), expected_ms: 1 },
-            bids: 4,
-            offers,
-            proof: None,
-            left_out: 0,
-            left_out_for: None,
-        }
+        Evidence { scale: Scale { price: Price(1), expected_ms: 1 }, bids: 4, offers, ..Evidence::default() }
     }
 
     fn line(cause: &str, attempt: u32, n: u8) -> Value {
@@ -319,7 +354,7 @@ mod tests {
         assert!(trusted.lines().is_empty(), "there was no better bid");
         let fates = [Fate::Elsewhere, Fate::HeldBack, Fate::Elsewhere];
         assert_eq!(trusted.add(&evidence(&fates), 1, &[]), Ok(()));
-        assert_eq!(trusted, Trusted { elsewhere: 2, held_back: 1, let_down: 0, left_out: 0 });
+        assert_eq!(trusted, Trusted { elsewhere: 2, held_back: 1, ..Trusted::default() });
         assert!(trusted.lines()[0].contains("2 better bids were rejected"), "{:?}", trusted.lines());
     }
 

@@ -37,6 +37,9 @@ const RUNS: &[(&str, &str)] = &[
 
 const BIDS: &[(&str, &str)] = &[("worker", "worker_id"), ("price", "price"), ("why it lost", "detail")];
 
+const BILLS: &[(&str, &str)] =
+    &[("worker", "worker_id"), ("fate", "fate"), ("price", "price"), ("expected bill", "expected_bill")];
+
 const WORKERS: &[(&str, &str)] =
     &[("worker", "id"), ("state", "state"), ("may bid", "may_bid"), ("free slots", "room"), ("lacks", "lacks")];
 
@@ -47,6 +50,7 @@ pub(super) fn show(answer: &Value) -> Result<(), Failure> {
     table("Waits for", items(answer, "awaited_jobs"), &[("job", "id"), ("type", "type"), ("state", "state")])?;
     table("Attempts", items(answer, "attempts"), if screen::is_terminal() { ATTEMPTS_ON_SCREEN } else { ATTEMPTS })?;
     table("Runs of this round", items(answer, "runs"), RUNS)?;
+    table("Best bids", items(answer, "award.ranking.places"), BILLS)?;
     table("Bids of the last round", items(answer, "last_round.lost"), BIDS)?;
     let workers: Vec<Value> = items(answer, "workers").iter().map(worker).collect();
     table("Workers", &workers, WORKERS)?;
@@ -82,6 +86,7 @@ fn sentences(answer: &Value) -> Vec<String> {
         Some(first),
         Some(reason(answer)),
         award(answer),
+        trial(answer),
         left_out(answer),
         queue_position(answer).filter(|_| answer["reason"] != "no_worker_fits" || !screen::is_terminal()),
         price(answer).map(|text| amounts::in_text(&text)),
@@ -103,6 +108,16 @@ fn award(answer: &Value) -> Option<String> {
     let hourly_part = at(answer, "award.hourly_part").as_str().map(amounts::in_text);
     let hourly = hourly_part.map(|part| format!(" Of that, {part} is charged only for the time used."));
     Some(format!("Its price is {price}{}.{}", bids.unwrap_or_default(), hourly.unwrap_or_default()))
+}
+
+/// Why a worker has won although another one was expected to be cheaper.
+fn trial(answer: &Value) -> Option<String> {
+    let bill = |place: &Value, name: &str| place[name].as_str()?.parse::<u128>().ok();
+    let (won, others) = items(answer, "award.ranking.places").split_first()?;
+    let (expected, hoped) = (bill(won, "expected_bill")?, bill(won, "scored_bill")?);
+    let is_tried = |it: &Value| bill(it, "expected_bill") < Some(expected) && bill(it, "scored_bill") > Some(hoped);
+    let hoped = amounts::in_text(&hoped.to_string());
+    others.iter().any(is_tried).then(|| format!("It was a trial: the leader hoped for a bill of {hoped}."))
 }
 
 fn left_out(answer: &Value) -> Option<String> {

@@ -14,7 +14,7 @@
 //!   can create a key and bid for everything at no price. Jobs with redundancy are exempt, since their results are
 //!   compared.
 //! * An award can be verified from its record ([`verify`]), except for the reason why a better bid did not win
-//!   ([`passed_over`]).
+//!   ([`passed_over`]). If a [`Ranking`] has decided, the offers leave out the bids that would contradict it.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,9 @@ use serde::{Deserialize, Serialize};
 use super::bid_proof::Proof;
 use super::clearing::{self, Slots};
 use super::ids::{JobId, Price, WorkerId};
-use super::job::Job;
+use super::job::{Award, Job};
 use super::matching::{CurrentLoad, may_win};
+use super::ranking::{BillScale, Bills, RankedBid, Ranking};
 use super::refusal::{COMPARING, Refusal};
 use super::score::{BidTerms, Scale, Weights, cost, step, weights};
 use super::worker::{Liveness, Worker};
@@ -33,10 +34,13 @@ use super::worker::{Liveness, Worker};
 pub const OFFERS_MAX: usize = 5;
 
 /// Penalty for a worker that failed the job before, in millionths: more than everything else together.
-const LET_DOWN: i64 = 10_000_000;
+const LET_DOWN: i64 = 1_000_000_000;
 
 /// Penalty for a new worker if a proven one bids, in millionths: more than everything else but [`LET_DOWN`].
-const HELD_BACK: i64 = 5_000_000;
+const HELD_BACK: i64 = 500_000_000;
+
+/// In a [`PackedEvidence`] with a ranking: no bid was left out.
+const NO_REASON: u8 = 255;
 
 /// Factor on the cost that leaves room for the pseudo-random tie-break.
 const LOTS: i64 = 256;
@@ -55,6 +59,8 @@ pub struct Bid {
     pub load_permille: u32,
     /// Round trip from the leader to the worker, as measured by the leader.
     pub rtt_us: Option<u32>,
+    /// What the leader expects it to come to.
+    pub bills: Bills,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +74,7 @@ pub struct Win {
 }
 
 /// The bids behind an award, called offers in the API and in receipts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
     pub scale: Scale,
     /// Number of valid bids. Only the best are recorded.
@@ -82,6 +88,9 @@ pub struct Evidence {
     pub left_out: u8,
     #[serde(skip)]
     pub left_out_for: Option<Refusal>,
+    /// `None` if the costs of the offers have decided.
+    #[serde(skip)]
+    pub ranking: Option<Ranking>,
 }
 
 /// [`Evidence`] in compact form, as the log and the state keep it for every job.
@@ -105,15 +114,20 @@ struct Compact {
 impl PackedEvidence {
     /// `None` if the first bid is not the winner's.
     pub fn of(evidence: Evidence) -> Option<Self> {
-        let Evidence { scale, bids, offers, proof, left_out, left_out_for } = evidence;
+        let Evidence { scale, bids, offers, proof, left_out, left_out_for, ranking } = evidence;
         let mut offers = offers.into_vec().into_iter();
         let ScoredBid { terms, cost, fate: Fate::Won, .. } = offers.next()? else { return None };
         let won = BidTerms { price: Price(0), ..terms };
         let compact = Compact { scale, bids, won, cost, others: offers.collect(), proof };
         let mut bytes = bincode::serde::encode_to_vec(compact, bincode::config::standard()).ok()?;
         // Earlier releases ignore bytes at the end.
-        bytes.extend((left_out > 0).then_some(left_out));
-        bytes.extend((0..).zip(COMPARING).find(|(_, why)| Some(*why) == left_out_for).map(|(code, _): (u8, _)| code));
+        let reason = (0..).zip(COMPARING).find(|(_, why)| Some(*why) == left_out_for).map(|(code, _): (u8, _)| code);
+        if left_out > 0 || ranking.is_some() {
+            bytes.extend([left_out, reason.unwrap_or(NO_REASON)]);
+        }
+        if let Some(ranking) = ranking {
+            bincode::serde::encode_into_std_write(ranking, &mut bytes, bincode::config::standard()).ok()?;
+        }
         Some(Self(bytes.into()))
     }
 
@@ -123,6 +137,7 @@ impl PackedEvidence {
         let (compact, length): (Compact, _) = bincode::serde::decode_from_slice(&self.0, config).ok()?;
         let Compact { scale, bids, won, cost, others, proof } = compact;
         let won = ScoredBid { worker, terms: BidTerms { price, ..won }, cost, fate: Fate::Won };
+        let ranking = self.0.get(length + 2..).and_then(|rest| bincode::serde::decode_from_slice(rest, config).ok());
         Some(Evidence {
             scale,
             bids,
@@ -130,6 +145,7 @@ impl PackedEvidence {
             proof,
             left_out: self.0.get(length).copied().unwrap_or(0),
             left_out_for: self.0.get(length + 1).and_then(|code| COMPARING.get(usize::from(*code))).copied(),
+            ranking: ranking.map(|(ranking, _)| ranking),
         })
     }
 
@@ -147,6 +163,13 @@ impl PackedEvidence {
         let config = bincode::config::standard().with_limit::<SEALED_MAX>();
         let head: Result<((Scale, u32, BidTerms), usize), _> = bincode::serde::decode_from_slice(&self.0, config);
         head.ok().map(|((_, _, won), _)| won)
+    }
+}
+
+impl Award {
+    /// `None` if it is no longer kept.
+    pub fn opened_evidence(&self) -> Option<Evidence> {
+        self.evidence.as_ref()?.open(self.worker, self.price)
     }
 }
 
@@ -223,7 +246,9 @@ fn slots(bidder: &Bidder<'_>) -> Slots {
 struct Market<'a> {
     job: &'a Job,
     scale: Scale,
-    offers: BTreeMap<WorkerId, ScoredBid>,
+    /// `None`: no bid has a bill, so the offers have their plain costs.
+    bill_scale: Option<BillScale>,
+    offers: BTreeMap<WorkerId, RankedBid>,
     bids: Vec<&'a Bid>,
 }
 
@@ -231,37 +256,42 @@ impl<'a> Market<'a> {
     fn of(job: &'a Job, bids: Vec<&'a Bid>, bidders: &BTreeMap<WorkerId, Bidder<'_>>) -> Self {
         let offered = bids.iter().filter_map(|bid| {
             let bidder = bidders.get(&bid.worker)?;
-            is_valid(job, bid, bidder).then(|| (bid.worker, terms(job, bid, bidder.worker, bidders)))
+            is_valid(job, bid, bidder).then(|| (bid.worker, (terms(job, bid, bidder.worker, bidders), bid.bills)))
         });
         // If a worker bids several times for a job, the cheapest bid counts, in any order of arrival.
-        let mut best: BTreeMap<WorkerId, BidTerms> = BTreeMap::new();
-        for (worker, terms) in offered {
-            let kept = best.entry(worker).or_insert(terms);
-            let order = |terms: &BidTerms| (terms.price, terms.expected_ms, terms.load_permille, terms.rtt_us);
-            if order(&terms) < order(kept) {
-                *kept = terms;
+        let mut best: BTreeMap<WorkerId, (BidTerms, Bills)> = BTreeMap::new();
+        for (worker, offer) in offered {
+            let kept = best.entry(worker).or_insert(offer);
+            let order = |(it, _): &(BidTerms, Bills)| (it.price, it.expected_ms, it.load_permille, it.rtt_us);
+            if order(&offer) < order(kept) {
+                *kept = offer;
             }
         }
         let is_proven = |worker: &WorkerId| bidders.get(worker).is_some_and(|bidder| bidder.worker.is_proven());
         let choosy = job.redundancy() == 1 && best.keys().any(is_proven);
         let is_held = |worker: &WorkerId| choosy && !is_proven(worker);
         // Offers of new workers that are held back do not define the scale.
-        let counted = best.iter().filter(|(worker, _)| !is_held(worker)).map(|(_, terms)| terms);
+        let counted = best.iter().filter(|(worker, _)| !is_held(worker)).map(|(_, (terms, _))| terms);
         let scale = Scale::of(counted);
+        let bill_scale = BillScale::of(best.values().map(|(_, bills)| bills.scored));
         let weights = weights(&job.spec);
-        let offer = |(&worker, &terms): (&WorkerId, &BidTerms)| {
+        let offer = |(&worker, &(terms, bills)): (&WorkerId, &(BidTerms, Bills))| {
             let fate = match (let_down(job, worker), is_held(&worker)) {
                 (true, _) => Fate::LetDown,
                 (_, true) => Fate::HeldBack,
                 _ => Fate::Lost,
             };
-            (worker, ScoredBid { worker, terms, cost: cost(&weights, &scale, &terms), fate })
+            let cost = match bill_scale {
+                Some(by_bill) => by_bill.cost(&weights, scale.expected_ms, &terms, bills.scored),
+                None => cost(&weights, &scale, &terms),
+            };
+            (worker, RankedBid { worker, terms, bills, cost, fate })
         };
-        Self { job, scale, offers: best.iter().map(offer).collect(), bids }
+        Self { job, scale, bill_scale, offers: best.iter().map(offer).collect(), bids }
     }
 
     fn edges(&self, places: &[WorkerId]) -> Vec<clearing::Edge> {
-        let edge = |offer: &ScoredBid| {
+        let edge = |offer: &RankedBid| {
             let place = places.binary_search(&offer.worker).ok()?;
             let lot = i64::from(lot(self.job.id, offer.worker).to_be_bytes()[0]);
             Some((place, (i64::from(offer.cost) + offer.fate.penalty()) * LOTS + lot))
@@ -271,24 +301,58 @@ impl<'a> Market<'a> {
 
     fn win(&self, worker: WorkerId) -> Option<Win> {
         let own = self.offers.get(&worker)?;
-        let won = ScoredBid { fate: Fate::Won, ..own.clone() };
-        let mut others: Vec<ScoredBid> = self.offers.values().filter(|offer| offer.worker != worker).cloned().collect();
+        let (price, evidence) = (own.terms.price, self.evidence(own));
+        let own_bids = self.bids.iter().filter(|bid| (bid.worker, bid.price) == (worker, price));
+        let hourly_part = own_bids.map(|bid| bid.hourly_part).max()?;
+        Some(Win { job: self.job.id, attempt: self.job.attempt.checked_add(1)?, worker, price, hourly_part, evidence })
+    }
+
+    /// The bids that have lost to `own`, from the best on, with their fates.
+    fn losers(&self, own: &RankedBid) -> Vec<RankedBid> {
+        let mut others: Vec<RankedBid> =
+            self.offers.values().filter(|offer| offer.worker != own.worker).cloned().collect();
         others.sort_by_key(|offer| (offer.fate == Fate::LetDown, offer.cost, offer.worker));
         for offer in &mut others {
             // If a new worker won, the others were not held back for being new.
             if (own.fate, offer.fate) == (Fate::HeldBack, Fate::HeldBack) {
                 offer.fate = Fate::Lost;
             }
-            if offer.fate == Fate::Lost && offer.cost < won.cost {
+            if offer.fate == Fate::Lost && offer.cost < own.cost {
                 offer.fate = Fate::Elsewhere;
             }
         }
-        let (price, bids) = (won.terms.price, u32::try_from(self.offers.len()).unwrap_or(u32::MAX));
-        let offers = std::iter::once(won).chain(others).take(OFFERS_MAX).collect();
-        let evidence = Evidence { scale: self.scale, bids, offers, proof: None, left_out: 0, left_out_for: None };
-        let own_bids = self.bids.iter().filter(|bid| (bid.worker, bid.price) == (worker, price));
-        let hourly_part = own_bids.map(|bid| bid.hourly_part).max()?;
-        Some(Win { job: self.job.id, attempt: self.job.attempt.checked_add(1)?, worker, price, hourly_part, evidence })
+        others
+    }
+
+    /// [`verify`] refuses an offer that has lost with a lower cost, so a bid that has lost only on its bill is left out.
+    fn evidence(&self, own: &RankedBid) -> Evidence {
+        let weights = weights(&self.job.spec);
+        let offer = |&RankedBid { worker, terms, fate, .. }: &RankedBid| ScoredBid {
+            worker,
+            terms,
+            cost: cost(&weights, &self.scale, &terms),
+            fate,
+        };
+        let (first, losers) = (RankedBid { fate: Fate::Won, ..own.clone() }, self.losers(own));
+        let won = offer(&first);
+        let (mut others, mut left_out) = (Vec::new(), Vec::new());
+        for (loser, offer) in losers.iter().map(|loser| (loser, offer(loser))) {
+            match offer.fate == Fate::Lost && offer.cost < won.cost {
+                true => left_out.push(loser.bills.lost_to(own.bills)),
+                false => others.push(offer),
+            }
+        }
+        others.sort_by_key(|offer| (offer.fate == Fate::LetDown, offer.cost, offer.worker));
+        let ranked = std::iter::once(first).chain(losers).take(OFFERS_MAX);
+        Evidence {
+            scale: self.scale,
+            bids: u32::try_from(1 + others.len()).unwrap_or(u32::MAX),
+            offers: std::iter::once(won).chain(others).take(OFFERS_MAX).collect(),
+            proof: None,
+            left_out: u8::try_from(left_out.len()).unwrap_or(u8::MAX),
+            left_out_for: left_out.first().copied(),
+            ranking: self.bill_scale.map(|scale| Ranking { scale, bids: ranked.collect() }),
+        }
     }
 }
 
@@ -371,7 +435,11 @@ pub fn verify(
 
 /// The bids in a valid award that were better than the winner's. Their fates say why they did not win, but the
 /// evidence does not prove it.
-pub fn passed_over(evidence: &Evidence) -> impl Iterator<Item = &ScoredBid> {
-    let won = evidence.offers.first().map_or(0, |offer| offer.cost);
-    evidence.offers.iter().filter(move |offer| offer.cost < won)
+pub fn passed_over(evidence: &Evidence) -> impl Iterator<Item = (WorkerId, Fate)> {
+    let all: Vec<_> = match &evidence.ranking {
+        Some(ranking) => ranking.bids.iter().map(|bid| (bid.cost, bid.worker, bid.fate)).collect(),
+        None => evidence.offers.iter().map(|offer| (offer.cost, offer.worker, offer.fate)).collect(),
+    };
+    let won = all.first().map_or(0, |(cost, ..)| *cost);
+    all.into_iter().filter(move |(cost, ..)| *cost < won).map(|(_, worker, fate)| (worker, fate))
 }

@@ -63,6 +63,7 @@ pub mod price_limit;
 pub mod queue;
 mod queue_key;
 pub mod queue_position;
+pub mod ranking;
 pub mod refusal;
 pub mod replaced;
 pub mod reputation;

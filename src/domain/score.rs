@@ -6,6 +6,9 @@
 //!
 //! Price and duration are relative to a [`Scale`]: the worst bids for the job, whatever its `max_price`. Unknown
 //! values count as average. With redundancy a sixth thing counts: [`Nearness`] to the other workers of the job.
+//!
+//! Every node checks this cost when it applies an award, so it never changes. Where the leader expects bills, the
+//! [ranking](super::ranking) decides.
 
 use serde::{Deserialize, Serialize};
 
@@ -140,19 +143,16 @@ pub fn weights(spec: &JobSpec) -> Weights {
     spec.weights.filter(Weights::are_sane).unwrap_or_else(|| spec.policy.weights())
 }
 
-/// Only bids whose expected bills are at most this many times the lowest one get a cost. The more the price weighs, the
-/// narrower this band is. `None` if the job does not care for the price, or needs workers that are far apart.
-pub fn band(spec: &JobSpec) -> Option<f64> {
-    let weights = weights(spec);
-    let (price, all) = (f64::from(weights.price), weights.sum() as f64);
-    (weights.price > 0 && spec.redundancy <= 1).then(|| 1.0 + (all - price) / price / 4.0)
-}
-
 /// The cost of a bid, in millionths; lower is better.
 pub fn cost(weights: &Weights, scale: &Scale, terms: &BidTerms) -> u32 {
+    weighed(weights, share(terms.price.0, scale.price.0), scale.expected_ms, terms)
+}
+
+/// The cost of a bid with this part for its price, in thousandths.
+pub(super) fn weighed(weights: &Weights, price_part: u64, slowest_ms: u32, terms: &BidTerms) -> u32 {
     let parts = [
-        (weights.price, share(terms.price.0, scale.price.0)),
-        (weights.time, time(terms.expected_ms, scale.expected_ms)),
+        (weights.price, price_part),
+        (weights.time, time(terms.expected_ms, slowest_ms)),
         (weights.reputation, WORST.saturating_sub(terms.reputation.into())),
         (weights.load, WORST.min(terms.load_permille.into())),
         (weights.distance, distance(terms)),

@@ -23,6 +23,7 @@ mod members;
 mod money;
 mod properties;
 mod queue;
+mod ranking;
 mod resources;
 mod restore;
 mod shares;

@@ -58,7 +58,7 @@ test("a job shows three bids and why two lost, and the next goes elsewhere when 
   await sees(page.getByRole("row", { name: short(cheap) }), "Won");
   for (const loser of [middle, dear]) {
     const text = await page.getByRole("row", { name: short(loser) }).innerText();
-    const price = Number(/higher price.*won at a price of about (\d+)/s.exec(text)?.[1]);
+    const price = Number(/higher expected bill.*won at a price of about (\d+)/s.exec(text)?.[1]);
     assert.ok(price > 50 && price < 120, text);
   }
   await follow(page, short(cheap));

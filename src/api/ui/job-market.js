@@ -18,7 +18,7 @@ const workerNames = new Map();
 export async function loadWorkerNames({ attempts, workers, award }) {
   if (!can("read")) return;
   const ids = new Set(
-    [...attempts, ...workers, ...(award?.evidence?.offers ?? [])].flatMap((it) => it.worker_id ?? []),
+    [...attempts, ...workers, ...(award?.ranking?.places ?? award?.evidence?.offers ?? [])].flatMap((it) => it.worker_id ?? []),
   );
   const unknown = [...ids].filter((id) => !workerNames.has(id)).slice(0, NAMES_PER_REFRESH);
   const pages = await Promise.all(unknown.map((search) => get("/workers", { search, state: "all" })));
@@ -93,15 +93,32 @@ const FATES = {
   held_back: "It had never completed a job, and another bidder had",
 };
 
+/** @typedef {Api["Offer"] | Api["RankedBid"]} Bid */
+
 /**
- * @param {Api["Offer"]} offer
- * @param {Api["Offer"]} winner
+ * @param {Bid} offer
+ * @param {Bid} winner
+ * @returns {Record<string, boolean>}
+ */
+function dearer(offer, winner) {
+  if (!("expected_bill" in offer && "expected_bill" in winner))
+    return { "higher price": BigInt(offer.price) > BigInt(winner.price) };
+  const isDearer = BigInt(offer.expected_bill) > BigInt(winner.expected_bill);
+  return {
+    "higher expected bill": isDearer,
+    "the winner was tried": !isDearer && BigInt(offer.scored_bill) > BigInt(winner.scored_bill),
+  };
+}
+
+/**
+ * @param {Bid} offer
+ * @param {Bid} winner
  * @param {Maybe<string>} winningPrice
  */
 function outcome(offer, winner, winningPrice) {
   if (offer.fate !== "lost") return offer.fate === "won" ? state("won", FATES.won) : FATES[offer.fate];
   const worse = Object.entries({
-    "higher price": BigInt(offer.price) > BigInt(winner.price),
+    ...dearer(offer, winner),
     slower: offer.expected_ms > winner.expected_ms,
     "lower reputation": offer.reputation < winner.reputation,
     "more load": offer.load_permille > winner.load_permille + 20,
@@ -119,7 +136,7 @@ function outcome(offer, winner, winningPrice) {
  * @param {Job} job
  * @param {Api["Explanation"]} why
  */
-export function market(job, { award, winning_prices }) {
+export function market(job, { award, winning_prices, bids_left_out }) {
   if (!award) return null;
   if (!award.evidence)
     return card(
@@ -130,18 +147,28 @@ export function market(job, { award, winning_prices }) {
         ` won at a price of ${amount(award.price)}.`,
       ),
     );
-  const { offers, bids } = award.evidence;
-  /** @type {Column<Api["Offer"]>[]} */
+  /** @type {Bid[]} */
+  const offers = award.ranking?.places ?? award.evidence.offers;
+  const bids = award.evidence.bids + bids_left_out;
+  const score = (/** @type {Bid} */ bid) => ("score" in bid ? bid.score : Math.max(0, 1000 - bid.rank_cost / 1000));
+  /** @type {Column<Bid>} */
+  const bill = {
+    name: "Expected bill",
+    kind: "number",
+    cell: (offer) => "expected_bill" in offer && amount(offer.expected_bill),
+  };
+  /** @type {Column<Bid>[]} */
   const columns = [
     { name: "Bidder", cell: (offer) => workerLink(offer.worker_id) },
     { name: "Price", kind: "number", cell: (offer) => amount(offer.price) },
+    ...(award.ranking ? [bill] : []),
     { name: "Reputation", kind: "number.extra", cell: (offer) => offer.reputation },
     {
       name: "Round trip",
       kind: "number.extra",
       cell: (offer) => offer.rtt_us != null && duration(offer.rtt_us / 1000),
     },
-    { name: "Score", cell: (offer) => bar(offer.score, 1000, Math.round(offer.score)) },
+    { name: "Score", cell: (offer) => bar(score(offer), 1000, Math.round(score(offer))) },
     { name: "Outcome", kind: "text", cell: (offer) => outcome(offer, offers[0], winning_prices[offer.worker_id]) },
   ];
   const rule = job.weights ? "the job's own weights" : `the policy “${words(job.policy)}”`;

@@ -96,6 +96,7 @@ fn award_hourly(state: &mut State, hourly_part: u128) -> Win {
             expected_ms: 500,
             load_permille: 100,
             rtt_us: Some(20_000),
+            bills: Default::default(),
         })
         .collect();
     let mut win = auction::award(&[job], &bids, &bidders).pop().expect("somebody wins");

@@ -31,6 +31,7 @@ fn bid(worker: WorkerId, price: u128, load_permille: u32) -> Bid {
         expected_ms: 0,
         load_permille,
         rtt_us: None,
+        bills: Default::default(),
     }
 }
 

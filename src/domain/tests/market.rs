@@ -25,13 +25,13 @@ fn state(commands: Vec<Command>) -> State {
     state
 }
 
-fn market(jobs: u8, rooms: &[u32]) -> State {
+pub(super) fn market(jobs: u8, rooms: &[u32]) -> State {
     let workers = (1..).zip(rooms).map(|(n, room)| register(worker(n), *room));
     let jobs = (0..jobs).map(|n| submit(job(n), spec(&[n]), &[n]));
     state(workers.chain(jobs).collect())
 }
 
-fn bid(n: u8, w: u8, price: u128, load_permille: u32) -> Bid {
+pub(super) fn bid(n: u8, w: u8, price: u128, load_permille: u32) -> Bid {
     Bid {
         job: job(n),
         attempt: 1,
@@ -41,10 +41,11 @@ fn bid(n: u8, w: u8, price: u128, load_permille: u32) -> Bid {
         expected_ms: 0,
         load_permille,
         rtt_us: None,
+        bills: Default::default(),
     }
 }
 
-fn clear(state: &State, bids: &[Bid]) -> Vec<Win> {
+pub(super) fn clear(state: &State, bids: &[Bid]) -> Vec<Win> {
     let jobs: Vec<&Job> = state.open_jobs(state.now()).map(AsRef::as_ref).collect();
     award(&jobs, bids, &bidders(state))
 }
@@ -159,7 +160,7 @@ fn an_award_contains_the_evidence_to_verify_it() {
     assert!(tampered(|e| e.offers[0].terms.price = Price(1)).is_err(), "another price");
     assert!(tampered(|e| e.offers[1].fate = Fate::Lost).is_err(), "a better offer that lost");
     assert!(tampered(|e| e.offers[1].fate = Fate::Won).is_err(), "two that won");
-    let better: Vec<_> = passed_over(&first.evidence).map(|offer| offer.worker).collect();
+    let better: Vec<_> = passed_over(&first.evidence).map(|(worker, _)| worker).collect();
     assert_eq!(better, [worker(1)], "the evidence does not prove that worker 1 got another job");
     assert!(tampered(|e| e.offers.reverse()).is_err(), "another winner");
     assert!(tampered(|e| e.scale.price = Price(1)).is_err(), "another scale");

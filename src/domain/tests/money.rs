@@ -77,6 +77,7 @@ fn won(state: &State) -> Vec<JobId> {
         expected_ms: 0,
         load_permille: 0,
         rtt_us: None,
+        bills: Default::default(),
     };
     let bids: Vec<Bid> = jobs.iter().map(bid).collect();
     let bidders = state.workers().map(|worker| (worker.id, Bidder { worker, room: 4 })).collect();

@@ -39,6 +39,7 @@ fn round(state: &State, bids: &[(u8, u128)], expected_ms: u32) -> Option<Win> {
         expected_ms,
         load_permille: 0,
         rtt_us: None,
+        bills: Default::default(),
     };
     let bidders: BTreeMap<WorkerId, Bidder<'_>> =
         state.workers().map(|worker| (worker.id, Bidder { worker, room: state.free_slots(worker) })).collect();

@@ -11,8 +11,17 @@ fn give(state: &mut State, spec: JobSpec, expected_ms: u32, rtt_ms: u32) -> bool
     let number = u8::try_from(state.submitted_total()).unwrap();
     submit(state, number, spec).unwrap();
     let (job, price, rtt_us) = (JobId([number; 16]), Price(1), Some(rtt_ms * 1_000));
-    let bid =
-        Bid { job, attempt: 1, worker: WORKER, price, hourly_part: Price(0), expected_ms, load_permille: 0, rtt_us };
+    let bid = Bid {
+        job,
+        attempt: 1,
+        worker: WORKER,
+        price,
+        hourly_part: Price(0),
+        expected_ms,
+        load_permille: 0,
+        rtt_us,
+        bills: Default::default(),
+    };
     let bidders = [(WORKER, Bidder { worker: state.worker(WORKER).unwrap(), room: 1 })].into();
     let evidence = PackedEvidence::of(award(&[state.job(job).unwrap()], &[bid], &bidders).remove(0).evidence);
     apply(state, Command::Assign { job, attempt: 1, worker: WORKER, price, lease_ms: 9_000, evidence }).is_ok()

@@ -360,7 +360,7 @@ impl Auctioneer {
         }
         self.pending_awards.reserved.extend(reserved);
         let (jobs, took) = (std::mem::replace(&mut round.jobs, waiting), now.saturating_duration_since(open.started));
-        let dropped = sifted.kept.iter().filter_map(|bid| sifted.dropped.of_winner(bid).map(|why| (bid.clone(), why)));
+        let losers = sifted.losers(round, &wins);
         Decision {
             jobs,
             at: round.at,
@@ -369,7 +369,7 @@ impl Auctioneer {
             unpayable,
             bids: sifted.kept.len(),
             unplaced,
-            refused: sifted.refused.into_iter().chain(dropped).collect(),
+            refused: sifted.refused.into_iter().chain(losers).collect(),
         }
     }
 

@@ -110,14 +110,7 @@ mod tests {
         let worker = Identity::from_secret([1; 32]);
         let answers = BTreeMap::from([(worker.id(), answer(&worker))]);
         let signed = VerifiedBids::check(worker.id(), &answers).expect("it is signed");
-        let evidence = Evidence {
-            scale: Default::default(),
-            bids: 1,
-            offers: Box::new([]),
-            proof: None,
-            left_out: 0,
-            left_out_for: None,
-        };
+        let evidence = Evidence::default();
         let win = Win {
             job: JobId([3; 16]),
             attempt: 1,

@@ -1,39 +1,33 @@
-//! Leaves out bids by the bills that they are expected to lead to.
+//! Gives each bid the bills that it is expected to lead to, and leaves out bids by them.
 //!
-//! A bid is the price of the whole timeout, and says little about a bill that follows the time or the tokens. The
-//! *expected bill* is what its terms charge for the [usage](super::usage) that is expected of its worker.
-//!
-//! The cost of a bid does not change, so every release verifies the award. No pay is capped afterwards.
-
-use std::collections::BTreeSet;
+//! The *expected bill* is what a bid's terms charge for the [usage](super::usage) that is expected of its worker. The
+//! auction [ranks](ciro_domain::ranking) by it. No pay is capped afterwards.
 
 use ciro_domain::refusal::Refusal;
 use ciro_domain::unplaced::GoingPrice;
-use ciro_domain::{Timestamp, WorkerId, score};
+use ciro_domain::{Timestamp, WorkerId};
 
 use super::going_price::Group;
-use super::job_bids::{Candidate, JobBids, Taken};
+use super::job_bids::{Candidate, JobBids};
 use super::price_memory::{Terms, amount};
-use super::usage::{NO_EXCESS, Usages};
+use super::usage::Usages;
 use super::vetting::{is_last_attempt, is_passed_around};
 
-/// Gives each bid its expected bills. A worker that deserves a second job is judged without its own excess, but only
-/// for one job of the round: `lenient` has those that were.
+/// A trial may cost this many times the best bill, unless the job has its own factor.
+const TRIAL_FACTOR: f64 = 10.0;
+
+/// `is_trial` says which workers are scored by their hoped bills.
 pub(super) fn appraise(
     bids: &mut JobBids<'_>,
     group: &Group,
     usages: &Usages,
-    lenient: &mut BTreeSet<WorkerId>,
-    at: Timestamp,
+    is_trial: impl Fn(&Candidate<'_>) -> bool,
 ) {
     for it in bids.kept.iter_mut().filter(|it| it.bid.price.0 > 0) {
-        let worker = &*it.free.worker;
-        let terms = Terms::of(&bids.job.spec, worker, it.bid.price, it.bid.hourly_part);
-        let mut excess = group.excess(usages, worker, terms, at);
-        if usages.deserves_second_job(group.like, worker.id) && lenient.insert(worker.id) {
-            excess = usages.with_other_clients(NO_EXCESS, group.like, worker.id, at);
-        }
-        it.bills = group.bills(terms, excess);
+        let terms = Terms::of(&bids.job.spec, &it.free.worker, it.bid.price, it.bid.hourly_part);
+        it.bills = group.bills(terms, group.factors(usages, &it.free.worker));
+        it.bills.scored = if is_trial(it) { it.bills.scored } else { it.bills.usual };
+        it.bid.bills = it.bills.in_millionths();
     }
 }
 
@@ -50,30 +44,40 @@ pub(super) fn keep_last_attempt(bids: &mut JobBids<'_>, group: &Group, at: Times
     }
 }
 
-/// Refuses the bids that are more than the job's factor above the going price, while the job can wait.
+/// Keeps only the best trusted bid, because only its run shows whether strangers bill too much. Without trusted workers
+/// it keeps that of another owner than the cheapest. Returns that worker.
+pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group) -> Option<WorkerId> {
+    let job = bids.job;
+    let is_comparable = job.attempt == 0 && job.redundancy() == 1 && job.spec.check().is_none();
+    if !is_comparable || bids.kept.iter().all(|it| it.bills.is_fixed) || bids.kept.iter().all(Candidate::is_trusted) {
+        return None;
+    }
+    let is_able = |it: &Candidate<'_>| it.free.room > 0 && it.is_reliable(job);
+    let owner = |it: &Candidate<'_>| it.free.worker.capabilities.payout_address.ok_or(it.bid.worker);
+    let (cheapest, has_trusted) = (bids.cheapest(|it| it.bid.price.0 > 0 && is_able(it))?, group.has_trusted());
+    let other =
+        bids.cheapest(|it| is_able(it) && (it.is_trusted() || (!has_trusted && owner(it) != owner(cheapest))))?;
+    let factor = job.spec.max_price_factor().filter(|own| *own > 0).map_or(TRIAL_FACTOR, |own| f64::from(own) / 1e3);
+    let worker = (other.bills.usual <= cheapest.bills.usual * factor).then_some(other.bid.worker)?;
+    bids.refuse_if(Refusal::Comparison, |it| it.bid.worker != worker);
+    Some(worker)
+}
+
+/// Refuses the bids that are more than the job's factor above the going price, while the job can wait. A trial passes.
 pub(super) fn wait_for_fair_price(bids: &mut JobBids<'_>, group: &Group, at: Timestamp) -> Option<GoingPrice> {
     let (worker, going) = group.going_price?;
     let factor_permille = group.factor_permille(bids.job, at)?;
-    let is_too_high =
-        |it: &Candidate<'_>| it.bills.exceed(going, f64::from(factor_permille) / 1_000.0) && it.bid.worker != worker;
+    let allows_trials = bids.job.spec.max_price_factor().is_none();
+    let is_too_high = |Candidate { bid, bills, .. }: &Candidate<'_>| {
+        let is_trial = bills.scored < bills.usual && bills.scored <= going.usual;
+        let passes = allows_trials && is_trial && (bills.is_cold || !bills.exceed(going, TRIAL_FACTOR));
+        bills.exceed(going, f64::from(factor_permille) / 1_000.0) && bid.worker != worker && !passes
+    };
     let lowest_left_out = amount(bids.cheapest(is_too_high)?.bills.usual);
     let waits_until = group.waits_until(bids.job, worker);
     if waits_until.is_some_and(|until| until <= at) {
         return None;
     }
-    bids.refuse(|it| is_too_high(it).then(|| reason(it, Refusal::AboveGoingPrice)));
+    bids.refuse(|it| is_too_high(it).then(|| it.bills.reason(Refusal::AboveGoingPrice)));
     Some(GoingPrice { bill: amount(going.usual), factor_permille, lowest_left_out, waits_until })
-}
-
-/// Keeps only the bids within the job's band above the lowest expected bill of a worker with room. Later jobs of the
-/// round overflow to the next band.
-pub(super) fn keep_band(bids: &mut JobBids<'_>, taken: &mut Taken) {
-    let Some(band) = score::band(&bids.job.spec) else { return };
-    let Some(most) = bids.take_cheapest(taken).map(|best| best.bills.usual * band) else { return };
-    bids.refuse(|it| (it.bills.usual > most).then(|| reason(it, Refusal::DearerBill)));
-}
-
-/// An owner must learn whether its prices or its runs are the cause.
-fn reason(refused: &Candidate<'_>, by_price: Refusal) -> Refusal {
-    if refused.bills.has_excess { Refusal::BilledMore } else { by_price }
 }

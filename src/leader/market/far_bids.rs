@@ -109,6 +109,7 @@ impl FarWorkers {
                 expected_ms: 0,
                 load_permille: 0,
                 rtt_us: None,
+                bills: Default::default(),
             }),
         }
     }

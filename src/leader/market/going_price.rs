@@ -9,8 +9,7 @@
 //! * The going price is never below the lowest bill of a trusted worker that may run the job.
 //! * A round examines at most [`WORKERS_MAX`] workers for a group of jobs, besides its bidders.
 
-use std::array::from_fn;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use ciro_domain::auction::let_down;
@@ -20,9 +19,10 @@ use ciro_domain::{Job, JobId, Price, State, Timestamp, Worker, WorkerId};
 
 use super::fleet::Fleet;
 use super::likeness::{Key, Likeness, key};
-use super::price_memory::{Bills, PriceMemory, Terms, bytes_of};
+use super::parts::Usage;
+use super::price_memory::{Bills, PriceMemory, Terms, bytes_of, sizes};
 use super::track_record::TrackRecord;
-use super::usage::{NO_EXCESS, TIME, Usage, Usages};
+use super::usage::{Factors, NOISE, Usages};
 use super::vetting::{Vetting, is_passed_around};
 
 const WORKERS_MAX: usize = 48;
@@ -47,13 +47,15 @@ const DOUBT_MAX: u32 = 16;
 pub(crate) struct Groups {
     pub(super) of_job: BTreeMap<JobId, Key>,
     pub(super) by_key: BTreeMap<Key, Group>,
+    /// The round's workers that hold a job of a family.
+    pub(super) holding: BTreeSet<(Key, WorkerId)>,
 }
 
 pub(super) struct Group {
     pub example: Arc<Job>,
     pub like: Likeness,
-    usual: Usage,
-    /// The least and the most that a job may use. Both are the usual usage, once that is known.
+    size: Usage,
+    /// The least and the most that a job may use. Both are its size, once that is known.
     extremes: [Usage; 2],
     has_compared: bool,
     /// The client's available balance if its running jobs cost nothing.
@@ -69,8 +71,8 @@ pub(super) struct Seller {
     /// The amount that an award needs of the client's balance.
     pub needed: Price,
     pub is_working: bool,
-    excess: Usage,
-    bills: Bills,
+    factors: Factors,
+    pub bills: Bills,
     is_trusted: bool,
     completed: u64,
     /// The group's type is one of its models, so the jobs are requests with a queue.
@@ -96,7 +98,7 @@ impl Groups {
 }
 
 impl Survey<'_> {
-    pub fn groups(&self, jobs: &[Arc<Job>]) -> Groups {
+    pub fn groups(&self, jobs: &[Arc<Job>], workers: impl Iterator<Item = WorkerId>) -> Groups {
         let mut groups = Groups::default();
         for job in jobs {
             let (class, like) = (class(&job.spec), Likeness::of(job));
@@ -109,17 +111,25 @@ impl Survey<'_> {
             groups.of_job.insert(job.id, key);
             groups.by_key.entry(key).or_insert_with(|| self.group(key, class, like, job));
         }
+        let families = BTreeSet::from_iter(groups.by_key.values().map(|group| group.like.family()));
+        let pairs = workers.flat_map(|worker| families.iter().map(move |family| (*family, worker)));
+        groups.holding = pairs.filter(|(family, worker)| self.holds_last_job(*family, *worker)).collect();
         groups
     }
 
+    fn holds_last_job(&self, family: Key, worker: WorkerId) -> bool {
+        let job = self.record.usages.family(family).and_then(|it| self.state.job(it.last_job(worker)?));
+        job.is_some_and(|job| job.run_of(worker).is_some() || (job.needs_run() && self.fleet.has_new_award(worker)))
+    }
+
     fn group(&self, key: Key, class: Class, like: Likeness, job: &Arc<Job>) -> Group {
-        let [least, most] = Terms::extremes(&job.spec);
-        let known = self.record.usages.usual(like).map(|usual| from_fn(|part| usual[part].min(most[part])));
+        let [least, guess, most] = sizes(&job.spec);
+        let known = self.record.usages.size(like).map(|size| Usage { runs: size.runs, ..size.zip(most, f64::min) });
         let mut group = Group {
             example: Arc::clone(job),
             like,
-            usual: known.unwrap_or_else(|| from_fn(|part| (least[part] * most[part]).sqrt())),
-            extremes: known.map_or([least, most], |usual| [usual; 2]),
+            size: known.unwrap_or(guess),
+            extremes: known.map_or([least, most], |size| [size; 2]),
             has_compared: self.record.usages.has_compared(like),
             unspent: job.spec.reserves_from().map(|client| self.state.unspent(client)),
             sellers: BTreeMap::new(),
@@ -146,7 +156,8 @@ impl Survey<'_> {
                     self.at.since(won_at.max(job.queued_at)) <= TRUSTED_MS || Likeness::of(held).work == group.like.work
                 }
                 false => {
-                    self.at.since(won_at.max(self.leads_since)) <= STRANGER_MIN_MS.max(STRANGER_RUNS * group.usual_ms())
+                    self.at.since(won_at.max(self.leads_since))
+                        <= STRANGER_MIN_MS.max(STRANGER_RUNS * whole_ms(group.size))
                 }
             }
         };
@@ -169,24 +180,21 @@ impl Group {
             self.sellers.remove(&worker.id);
             return;
         }
-        let excess = self.excess(&record.usages, worker, terms, at);
-        let (needed, bills) = (needed.unwrap_or_default(), self.bills(terms, excess));
+        let factors = if terms.price.0 == 0 { Factors::USUAL } else { self.factors(&record.usages, worker) };
+        let (needed, bills) = (needed.unwrap_or_default(), self.bills(terms, factors));
         let serves_model = worker.capabilities.models().types.contains(&job.spec.kind);
         self.sellers
-            .insert(worker.id, Seller { needed, excess, is_working, bills, is_trusted, completed, serves_model });
+            .insert(worker.id, Seller { needed, factors, is_working, bills, is_trusted, completed, serves_model });
     }
 
-    /// A worker's excess is calculated once for a group, and only if it can change the bill.
-    pub fn excess(&self, usages: &Usages, worker: &Worker, terms: Terms, at: Timestamp) -> Usage {
-        match self.sellers.get(&worker.id) {
-            _ if terms.price.0 == 0 || (terms.is_fixed() && !self.example.spec.is_metered()) => NO_EXCESS,
-            Some(seller) if !seller.bills.is_fixed => seller.excess,
-            _ => usages.with_other_clients(usages.own_excess(self.like, worker, at), self.like, worker.id, at),
-        }
+    /// They are calculated once for a group.
+    pub fn factors(&self, usages: &Usages, worker: &Worker) -> Factors {
+        let known = self.sellers.get(&worker.id).filter(|seller| seller.bills.usual > 0.0);
+        known.map_or_else(|| usages.factors(self.like, worker), |seller| seller.factors)
     }
 
-    pub fn bills(&self, terms: Terms, excess: Usage) -> Bills {
-        terms.bills(self.usual, self.extremes, excess)
+    pub fn bills(&self, terms: Terms, factors: Factors) -> Bills {
+        terms.bills(self.size, self.extremes, factors)
     }
 
     pub fn find_going_price(&mut self) {
@@ -229,14 +237,10 @@ impl Group {
         let is_request = job.spec.model().is_some() || self.sellers.get(&worker).is_some_and(|it| it.serves_model);
         let for_queue = is_request.then(|| job.queued_at.after_ms(job.spec.queue_ms() / 2));
         let for_deadline = job.spec.deadline.map(|deadline| {
-            let runs_ms = 2 * whole(self.extremes[0][TIME]);
+            let runs_ms = 2 * whole_ms(self.extremes[0]);
             Timestamp(deadline.0.saturating_sub(runs_ms.max(deadline.since(job.queued_at) / 2)))
         });
         for_queue.into_iter().chain(for_deadline).min()
-    }
-
-    fn usual_ms(&self) -> u64 {
-        whole(self.usual[TIME])
     }
 }
 
@@ -253,6 +257,6 @@ fn weighted_median<'a, T>(sorted: &'a [(T, &'a Seller)]) -> Option<&'a (T, &'a S
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a run takes at most a week")]
-fn whole(ms: f64) -> u64 {
-    ms as u64
+fn whole_ms(size: Usage) -> u64 {
+    (size.ms - NOISE.ms) as u64
 }

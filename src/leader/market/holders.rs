@@ -9,17 +9,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use ciro_domain::auction::Win;
+use ciro_domain::auction::{Bid, Win};
 use ciro_domain::refusal::Refusal;
 use ciro_domain::worker::REPUTATION_START;
-use ciro_domain::{Digest, Job, Timestamp, WorkerId};
+use ciro_domain::{Digest, Job, Price, Timestamp, WorkerId};
 
 use super::job_bids::{Candidate, JobBids};
+use super::likeness::LARGE_BYTES;
 use super::room::FreeWorker;
 use super::round::Round;
 
-/// A smaller file is downloaded too quickly to matter.
-const LARGE_BYTES: u64 = 4 << 20;
 /// An image counts like a file of this size.
 const IMAGE_BYTES: u64 = 256 << 20;
 /// A kept process counts for more than all files, because it has them too.
@@ -50,6 +49,19 @@ fn data_of(job: &Job) -> Vec<Data> {
     files.chain(image).map(|(digest, bytes)| Data { digest, bytes, held_for: HELD_FOR }).chain(process).collect()
 }
 
+/// Without bills, the price decides.
+fn price(bid: &Bid) -> (u128, Price) {
+    (bid.bills.scored, bid.price)
+}
+
+/// No hope counts against a kept process, or each worker would load the model in turn. Half the bill does.
+fn is_cheaper(bid: &Bid, holder: &Bid, held_bytes: u64) -> bool {
+    match held_bytes >= PROCESS_BYTES {
+        true => bid.price < holder.price || bid.bills.expected < holder.bills.scored / 2,
+        false => price(bid) < price(holder),
+    }
+}
+
 impl Holders {
     pub fn prefer(&self, all: &mut [JobBids<'_>], at: Timestamp, now: Instant) {
         let mut rooms = BTreeMap::<WorkerId, FreeWorker>::new();
@@ -59,11 +71,11 @@ impl Holders {
             let has_room = |it: &Candidate<'_>| rooms.get(&it.bid.worker).unwrap_or(it.free).has_room_for(job, at);
             let able = bids.kept.iter().filter(|it| held(it) > 0 && has_room(it) && it.is_reliable(job));
             let reputable = able.filter(|it| it.free.worker.reputation >= REPUTATION_START);
-            let Some(best) = reputable.max_by_key(|it| (held(it), std::cmp::Reverse(it.bid.price))) else { continue };
+            let Some(best) = reputable.max_by_key(|it| (held(it), std::cmp::Reverse(price(&it.bid)))) else { continue };
             rooms.entry(best.bid.worker).or_insert_with(|| best.free.clone()).take(job, at);
-            let (bytes, price, is_trusted) = (held(best), best.bid.price, best.is_trusted());
+            let (bytes, holder, is_trusted) = (held(best), best.bid.clone(), best.is_trusted());
             bids.refuse_if(Refusal::LacksData, |it| {
-                it.bid.price >= price && held(it) < bytes && (is_trusted || !it.is_trusted())
+                held(it) < bytes && !is_cheaper(&it.bid, &holder, bytes) && (is_trusted || !it.is_trusted())
             });
         }
     }
@@ -100,12 +112,11 @@ mod tests {
     use std::sync::Arc;
 
     use ciro_base::clock;
-    use ciro_domain::auction::Bid;
     use ciro_domain::container::Container;
     use ciro_domain::extension::{JobExtension, WorkerExtension};
     use ciro_domain::files::AcceptedInputs;
     use ciro_domain::resources::Room;
-    use ciro_domain::{JobId, Price, Worker, fixtures};
+    use ciro_domain::{JobId, Worker, fixtures};
 
     use super::*;
 
@@ -136,6 +147,7 @@ mod tests {
             expected_ms: 0,
             load_permille: 0,
             rtt_us: None,
+            bills: Default::default(),
         };
         let (won_at, workers) = (clock::instant(), [1, 2, 3].map(free));
         let mut holders = Holders([((data_of(&job)[0].digest, 1.into()), won_at)].into());

@@ -1,6 +1,5 @@
 //! The bids for one job while the [sieve](super::sieve) applies its rules. A bid leaves only with a reason.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ciro_domain::auction::{self, Bid, Bidder};
@@ -9,9 +8,6 @@ use ciro_domain::{Job, WorkerId};
 
 use super::price_memory::Bills;
 use super::room::FreeWorker;
-
-/// The slots that the earlier jobs of a round are expected to get.
-pub(super) type Taken = BTreeMap<WorkerId, u32>;
 
 pub(super) struct JobBids<'a> {
     pub job: &'a Arc<Job>,
@@ -41,17 +37,9 @@ impl<'a> JobBids<'a> {
         self.kept.iter().any(|it| it.bid.worker == worker)
     }
 
-    /// The bid with the lowest expected bill among those that count.
+    /// The bid with the lowest scored bill among those that count.
     pub fn cheapest(&self, counts: impl Fn(&Candidate<'a>) -> bool) -> Option<&Candidate<'a>> {
-        self.kept.iter().filter(|it| counts(it)).min_by(|a, b| a.bills.usual.total_cmp(&b.bills.usual))
-    }
-
-    /// The reliable bid above 0 with the lowest expected bill whose worker has a slot left. The job takes that slot.
-    pub fn take_cheapest(&self, taken: &mut Taken) -> Option<&Candidate<'a>> {
-        let has_room = |it: &Candidate<'_>| it.free.room > taken.get(&it.bid.worker).copied().unwrap_or(0);
-        let best = self.cheapest(|it| it.bid.price.0 > 0 && has_room(it) && it.is_reliable(self.job))?;
-        *taken.entry(best.bid.worker).or_default() += 1;
-        Some(best)
+        self.kept.iter().filter(|it| counts(it)).min_by(|a, b| a.bills.scored.total_cmp(&b.bills.scored))
     }
 }
 

@@ -8,6 +8,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use ciro_domain::job::Source;
 use ciro_domain::{Job, Timestamp};
 
+/// A smaller file is downloaded too quickly to matter.
+pub(super) const LARGE_BYTES: u64 = 4 << 20;
+
 /// At this many entries of one map, the older half is forgotten.
 const ENTRIES_MAX: usize = 50_000;
 
@@ -19,8 +22,10 @@ pub(super) struct Likeness {
     pub work: Key,
     /// Those, the image, and the client's choice of workers.
     pub program: Key,
-    /// Those, and the first tag unless the job is a request. Such jobs are expected to take about the same time.
+    /// Those, the shared files, and the first tag unless the job is a request. Such jobs take about the same time.
     pub batch: Key,
+    /// The program, and the shared files that a worker's first run takes long for: the large ones, or all of a kept process.
+    pub setup: Key,
     /// The model of a request, for all clients. A client that chooses its workers could spoil a rival's figure.
     pub model: Option<Key>,
 }
@@ -34,10 +39,15 @@ impl Likeness {
         };
         let choice = job.spec.workers().map(|it| (it.trusted, &it.only, &it.except));
         let program = key((work, job.spec.container().map(|container| &container.image), choice));
-        let batch = key((program, job.spec.tags.first().filter(|_| job.spec.model().is_none())));
+        let shared = |least: u64| {
+            let files = job.spec.shared().iter().filter(|it| it.file.size >= least);
+            files.fold(program, |sum, it| key((sum, it.file.sha256.0)))
+        };
+        let batch = key((shared(0), job.spec.tags.first().filter(|_| job.spec.model().is_none())));
+        let setup = if job.spec.keep_warm_secs().is_some() { key(shared(0)) } else { shared(LARGE_BYTES) };
         let model =
             job.spec.model().filter(|_| choice.is_none()).map(|request| key((&request.name, request.path.as_str())));
-        Self { work, program, batch, model }
+        Self { work, program, batch, setup, model }
     }
 
     /// The jobs that stand in for a batch while nothing is known of it.

@@ -143,7 +143,6 @@ mod tests {
     use ciro_domain::auction::Evidence;
     use ciro_domain::command::Submit;
     use ciro_domain::job::{Input, Source};
-    use ciro_domain::score::Scale;
     use ciro_domain::worker::{Capabilities, Location};
     use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, Price};
 
@@ -178,14 +177,7 @@ mod tests {
     }
 
     fn win(attempt: u32) -> Win {
-        let evidence = Evidence {
-            scale: Scale::default(),
-            bids: 1,
-            offers: Box::new([]),
-            proof: None,
-            left_out: 0,
-            left_out_for: None,
-        };
+        let evidence = Evidence::default();
         Win { job: JOB, attempt, worker: WORKER, price: Price(1), hourly_part: Price(0), evidence }
     }
 

@@ -22,7 +22,7 @@ use super::bid_signatures;
 use super::fanout::{CongestionWindow, Recipients, ResponseRate};
 use super::far_bids::{self, Reservations};
 use super::fleet::{FEW, Fleet, News, Outside};
-use super::going_price::{Groups, Survey};
+use super::going_price::Survey;
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
 use super::price_notes;
@@ -122,18 +122,15 @@ impl RoundPlanner {
         let asked = Recipients::among(bidders.collect(), input.connected, self.fleet.len(), rounds_without_bids);
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
-        let groups = self.groups(state, &jobs, &vetting, at);
+        let leads_since = *self.first_plan_at.get_or_insert(at);
+        let (fleet, memory, record) = (&self.fleet, &self.memory.prices, &self.memory.record);
+        let survey = Survey { state, fleet, vetting: &vetting, memory, record, at, leads_since };
+        let billed = if state.follows(Rule::CompareBills) { &jobs[..] } else { &[] };
+        let groups = survey.groups(billed, free_workers.keys().copied());
         let purses = Purses::of(state, &jobs);
         let mut round = Round { at, jobs, free_workers, involved, asked, vetting, groups, purses };
         self.tailor.tailor(&mut round, state, input.connected);
         round
-    }
-
-    fn groups(&mut self, state: &State, jobs: &[Arc<Job>], vetting: &Vetting, at: Timestamp) -> Groups {
-        let leads_since = *self.first_plan_at.get_or_insert(at);
-        let (fleet, memory, record) = (&self.fleet, &self.memory.prices, &self.memory.record);
-        let compared = if state.follows(Rule::CompareBills) { jobs } else { &[] };
-        Survey { state, fleet, vetting, memory, record, at, leads_since }.groups(compared)
     }
 
     fn update_fleet(&mut self, state: &State, input: &PlannerInput<'_>) -> Vetting {
@@ -222,7 +219,7 @@ impl RoundPlanner {
         let mut sifted = sift(round, &self.memory, &mut self.trials, bids, now);
         let mut wins = bid_signatures::award(round, &mut sifted, answers, blame);
         count_left_out(&mut wins, &sifted);
-        self.memory.note_awards(round, &sifted, &wins, now);
+        self.memory.note_awards(round, &wins, now);
         self.trials.awards += if self.fleet.is_small() { 0 } else { wins.len() };
         self.passes.count(round, answers, &sifted.kept, &wins);
         self.backoffs.update(round, &self.fleet, (&sifted.kept, &wins), response_rate, now);

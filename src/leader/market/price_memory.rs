@@ -5,10 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::ranking::{self, MILLIONTHS};
+use ciro_domain::refusal::Refusal;
+use ciro_domain::run::Run;
 use ciro_domain::{Job, JobSpec, Price, State, Timestamp, Worker, WorkerId};
 
 use super::likeness::{Key, bound, key};
-use super::usage::{NO_EXCESS, TIME, Usage};
+use super::parts::Usage;
+use super::usage::{Factors, NOISE};
 
 /// A worker that has room, and has made no bid for this long and this often, does not want the jobs. For a moment it may
 /// only be ending other runs.
@@ -22,74 +26,94 @@ const SMALL_BYTES: u64 = 1 << 20;
 const SHORT_MS: f64 = 1_000.0;
 const SHORT_TOKENS: f64 = 16.0;
 
-/// A bill that an excess raises by this factor is high because of it.
+/// A bill that a worker's factors raise this much is high because of them.
 const NOTABLE: f64 = 1.25;
 
 /// A bid, as its job would pay it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub price: Price,
-    per_unit: Usage,
+    pub per_unit: Usage,
 }
 
 /// What terms are expected to come to.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Bills {
     pub usual: f64,
+    /// The hoped bill, where that counts.
+    pub scored: f64,
     /// For the least and the most that the job may use.
     extremes: [f64; 2],
     pub is_fixed: bool,
-    pub has_excess: bool,
+    pub is_cold: bool,
+    has_excess: bool,
 }
 
 impl Terms {
     pub fn of(spec: &JobSpec, worker: &Worker, price: Price, hourly_part: Price) -> Self {
         let Some(prices) = worker.capabilities.token_prices(spec) else {
             let by_time = spec.part_by_time(price, hourly_part);
-            return Self {
-                price,
-                per_unit: [price.minus(by_time).0 as f64, by_time.0 as f64 / spec.timeout_ms() as f64, 0.0, 0.0],
-            };
+            let (runs, ms) = (price.minus(by_time).0 as f64, by_time.0 as f64 / spec.timeout_ms() as f64);
+            return Self { price, per_unit: Usage { runs, ms, input: 0.0, output: 0.0 } };
         };
         // The cost of the tokens is rounded up to a unit, and the bid can be any multiple of the declared prices.
         let unit = price.0 as f64 / prices.cost(spec.token_limits()).0.max(1) as f64;
         let [input, output] = [prices.input, prices.output].map(|per_million| per_million.0 as f64 / 1e6 * unit);
-        Self { price, per_unit: [unit, 0.0, input * f64::from(spec.estimated_input_tokens()), output] }
+        let input = input * f64::from(spec.estimated_input_tokens());
+        Self { price, per_unit: Usage { runs: unit, ms: 0.0, input, output } }
     }
 
-    /// The least and the most that a job may use.
-    pub fn extremes(spec: &JobSpec) -> [Usage; 2] {
-        let limits = spec.token_limits();
-        let input = f64::from(limits.input) / f64::from(spec.estimated_input_tokens().max(1));
-        [
-            [1.0, SHORT_MS, 1.0, SHORT_TOKENS.min(limits.output.into())],
-            [1.0, spec.timeout_ms() as f64, input, limits.output.into()],
-        ]
-    }
-
-    /// Whether the bill depends on neither time nor tokens.
-    pub fn is_fixed(self) -> bool {
-        self.per_unit[TIME..].iter().all(|price| *price == 0.0)
+    pub fn of_run(job: &Job, run: &Run, worker: &Worker) -> Self {
+        let hourly_part = job.hourly_part(run).map(|part| part.amount).unwrap_or_default();
+        Self::of(&job.spec, worker, run.award.price, hourly_part)
     }
 
     /// No bill is limited to the bid, since a worker that uses more delivers nothing, or has lied.
-    pub fn bills(self, usual: Usage, extremes: [Usage; 2], excess: Usage) -> Bills {
-        let bill = |used: Usage, excess: Usage| {
-            (0..used.len()).map(|it| self.per_unit[it] * used[it] * excess[it]).sum::<f64>()
+    pub fn bills(self, size: Usage, extremes: [Usage; 2], factors: Factors) -> Bills {
+        let bill = |size: Usage, factors: Usage| {
+            let net = size.zip(NOISE, |size, noise| ((size - noise).max(noise / 100.0), noise));
+            // The noise is taken off only a high factor. Otherwise a fast worker would seem free.
+            let used = net.zip(factors, |(net, noise), factor| net * factor + noise * (factor - 1.0).max(0.0));
+            let Usage { runs, ms, input, output } = used.zip(self.per_unit, |used, price| used * price);
+            runs + ms + input + output
         };
+        let factors = factors.at_prices(self.per_unit);
+        let usual = bill(size, factors.expected);
         Bills {
-            usual: bill(usual, excess),
-            extremes: extremes.map(|used| bill(used, excess)),
-            is_fixed: self.is_fixed(),
-            has_excess: bill(usual, excess) > NOTABLE * bill(usual, NO_EXCESS),
+            usual,
+            scored: bill(size, factors.hoped),
+            extremes: extremes.map(|size| bill(size, factors.expected)),
+            is_fixed: self.per_unit.ms + self.per_unit.input + self.per_unit.output == 0.0,
+            is_cold: factors.is_cold,
+            has_excess: usual > NOTABLE * bill(size, Factors::USUAL.expected),
         }
     }
+}
+
+/// The least that a job may use, a guess, and the most, each with the [`NOISE`].
+pub(super) fn sizes(spec: &JobSpec) -> [Usage; 3] {
+    let limits = spec.token_limits();
+    let input = f64::from(limits.input) / f64::from(spec.estimated_input_tokens().max(1));
+    let least = Usage { runs: 1.0, ms: SHORT_MS, input: 1.0, output: SHORT_TOKENS.min(limits.output.into()) };
+    let most = Usage { runs: 1.0, ms: spec.timeout_ms() as f64, input, output: limits.output.into() };
+    [least, least.zip(most, |a, b| (a * b).sqrt()), most].map(|size| size.zip(NOISE, |size, noise| size + noise))
 }
 
 impl Bills {
     /// Whether these are more than `factor` times the others, for any usage that the job may have.
     pub fn exceed(self, others: Self, factor: f64) -> bool {
         self.extremes.into_iter().zip(others.extremes).any(|(own, other)| own > other * factor)
+    }
+
+    /// An owner must learn whether its prices or its runs are the cause of a refusal.
+    pub fn reason(self, by_price: Refusal) -> Refusal {
+        if self.has_excess && by_price != Refusal::Comparison { Refusal::BilledMore } else { by_price }
+    }
+
+    /// For a bid above 0.
+    pub fn in_millionths(self) -> ranking::Bills {
+        let [expected, scored] = [self.usual, self.scored].map(|bill| amount(bill * MILLIONTHS as f64).0.max(1));
+        ranking::Bills { expected, scored }
     }
 }
 

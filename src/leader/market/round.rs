@@ -289,6 +289,7 @@ pub(crate) fn parse(message: &BidMessage, announced: &BTreeMap<JobId, u32>, rtt_
             expected_ms,
             load_permille,
             rtt_us,
+            bills: Default::default(),
         })
     });
     bids.collect()

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use ciro_domain::JobId;
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::matching::{Class, class};
+use ciro_domain::ranking::units;
 use ciro_domain::refusal::Refusal;
 use ciro_domain::unplaced::GoingPrice;
-use ciro_domain::{JobId, WorkerId};
 
 use super::awards::Dropped;
 use super::expected_bills;
@@ -19,6 +20,10 @@ use super::newcomers::NewcomerTrials;
 use super::price_memory::{Bills, PriceMemory};
 use super::round::Round;
 use super::track_record::TrackRecord;
+use super::usage::Family;
+
+/// A worker is told that its bill was too high if it was this many times the winner's.
+const CLEARLY: f64 = 1.05;
 
 /// What the rules know of earlier rounds and runs. A new leader starts without it.
 #[derive(Default)]
@@ -38,8 +43,6 @@ pub(crate) struct Sifted {
     pub waits: BTreeMap<JobId, GoingPrice>,
     /// For each class that lacks money, its lowest bid.
     pub unpayable: BTreeMap<Class, Bid>,
-    /// The expected bills of the bids that are comparisons.
-    pub compared: BTreeMap<(JobId, WorkerId), f64>,
 }
 
 pub(super) fn sift(
@@ -50,7 +53,11 @@ pub(super) fn sift(
     now: Instant,
 ) -> Sifted {
     let (mut all, mut sifted) = (by_job(round, bids), Sifted::default());
-    let (mut lenient, mut in_round, mut taken) = Default::default();
+    // The number of jobs of each family, until its first one has been sifted.
+    let mut unseen = BTreeMap::<_, u32>::new();
+    for group in all.iter().filter_map(|bids| round.groups.of(bids.job.id)) {
+        *unseen.entry(group.like.family()).or_default() += 1;
+    }
     for bids in &mut all {
         let (job, group, ceiling) = (bids.job, round.groups.of(bids.job.id), bids.job.ceiling(round.at));
         bids.refuse_if(Refusal::AboveOffer, |it| ceiling.is_some_and(|most| it.bid.price > most));
@@ -65,16 +72,16 @@ pub(super) fn sift(
         if bids.kept.iter().all(|it| it.bid.price.0 == 0) {
             continue;
         }
-        expected_bills::appraise(bids, group, &memory.record.usages, &mut lenient, round.at);
-        let compared = memory.record.comparisons.hold(bids, group.like.family(), group.has_trusted(), &mut in_round);
-        if let Some((worker, cost)) = compared {
-            sifted.compared.insert((job.id, worker), cost);
-        } else if let Some(going) = expected_bills::wait_for_fair_price(bids, group, round.at) {
-            sifted.waits.insert(job.id, going);
+        let (family, usages) = (group.like.family(), &memory.record.usages);
+        let first_of = unseen.remove(&family);
+        let is_idle = |it: &Candidate<'_>| !round.groups.holding.contains(&(family, it.bid.worker));
+        expected_bills::appraise(bids, group, usages, |it| first_of.is_some() && is_idle(it));
+        let is_due = first_of.is_some_and(|jobs| Family::needs_comparison(usages.family(family), jobs));
+        if !is_due || expected_bills::compare(bids, group).is_none() {
+            sifted.waits.extend(expected_bills::wait_for_fair_price(bids, group, round.at).map(|it| (job.id, it)));
         }
     }
     trials.hold_trial(&mut all, now);
-    all.iter_mut().for_each(|bids| expected_bills::keep_band(bids, &mut taken));
     memory.holders.prefer(&mut all, round.at, now);
 
     for bids in all {
@@ -85,13 +92,35 @@ pub(super) fn sift(
 }
 
 impl Memory {
-    pub fn note_awards(&mut self, round: &Round, sifted: &Sifted, wins: &[Win], now: Instant) {
+    pub fn note_awards(&mut self, round: &Round, wins: &[Win], now: Instant) {
         self.holders.note(round, wins, now);
         for (win, group) in wins.iter().filter_map(|win| Some((win, round.groups.of(win.job)?))) {
-            let cost = sifted.compared.get(&(win.job, win.worker)).copied();
-            self.record.usages.note_award(group.like, win.worker);
-            self.record.comparisons.note_award(group.like.family(), cost, round.at);
+            let is_trusted = round.free_workers.get(&win.worker).is_some_and(|free| free.worker.standing.is_trusted);
+            let is_comparison = !group.has_trusted() && win.evidence.left_out_for == Some(Refusal::Comparison);
+            let family = self.record.usages.family_mut(group.like, round.at);
+            family.note_award(win.worker, win.job);
+            // A free winner counts with the next best bill.
+            let ranked = win.evidence.ranking.iter().flat_map(|it| &it.bids);
+            let bill = ranked.map(|bid| units(bid.bills.expected).0).find(|bill| *bill > 0);
+            if let Some(bill) = bill.filter(|_| win.attempt == 1 && (is_trusted || is_comparison)) {
+                family.note_comparison(bill as f64);
+            }
         }
+    }
+}
+
+impl Sifted {
+    /// The kept bids that have won in vain, and those that have lost to a clearly lower bill, with their reasons.
+    pub fn losers(&self, round: &Round, wins: &[Win]) -> Vec<(Bid, Refusal)> {
+        let bills_of = |win: &Win| Some((win.job, win.evidence.ranking.as_ref()?.bids.first()?.bills));
+        let won: BTreeMap<_, _> = wins.iter().filter_map(bills_of).collect();
+        let by_bill = |bid: &Bid| {
+            let won = won.get(&bid.job).filter(|won| bid.bills.scored as f64 > won.scored as f64 * CLEARLY)?;
+            let seller = round.groups.of(bid.job)?.sellers.get(&bid.worker)?;
+            Some(seller.bills.reason(bid.bills.lost_to(*won)))
+        };
+        let why = |bid: &Bid| self.dropped.of_winner(bid).or_else(|| by_bill(bid));
+        self.kept.iter().filter_map(|bid| why(bid).map(|why| (bid.clone(), why))).collect()
     }
 }
 

@@ -1,18 +1,18 @@
-//! Reads from the journal how runs have ended, for [`super::usage`], [`super::comparisons`] and [`super::streaks`].
+//! Reads from the journal how runs have ended, for [`super::usage`] and [`super::streaks`].
 //!
 //! All of this lives only in the leader's memory. A new leader begins with the newest events.
 
 use ciro_domain::feature_level::Rule;
 use ciro_domain::job::Cause;
 use ciro_domain::journal::{Entry, Event};
-use ciro_domain::refusal::UNEARNED_JOBS;
 use ciro_domain::run::Vote;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
-use super::comparisons::Comparisons;
 use super::likeness::Likeness;
+use super::parts::Usage;
+use super::price_memory::{Terms, sizes};
 use super::streaks::Streaks;
-use super::usage::{PaidRun, TIME, Usages};
+use super::usage::{NOISE, PaidRun, Usages};
 
 /// Events that are read at once. Older ones are skipped.
 const EVENTS_MAX: usize = 8_192;
@@ -22,7 +22,6 @@ pub(crate) struct TrackRecord {
     /// The last event that was read.
     seen: u64,
     pub(super) usages: Usages,
-    pub(super) comparisons: Comparisons,
     pub(super) streaks: Streaks,
 }
 
@@ -47,10 +46,12 @@ impl TrackRecord {
         }
         let Some(job) = state.job(job) else { return };
         let award = job.history.iter().rfind(|line| (line.cause, line.attempt) == (Cause::Awarded, attempt));
-        let is_new = state.worker(worker).is_none_or(|it| !it.standing.is_trusted && it.completed <= UNEARNED_JOBS);
+        let run = job.runs.iter().find(|run| run.attempt == attempt);
+        let terms = run.zip(state.worker(worker)).map(|(run, worker)| Terms::of_run(job, run, worker));
+        let prices = terms.map(|terms| terms.per_unit).unwrap_or_default();
         let (like, began) = (Likeness::of(job), award.map_or(entry.at, |line| line.at));
-        let end = RunEnd { job, like, attempt, worker, is_new, began, at: entry.at };
-        match (cause, job.runs.iter().find(|run| run.attempt == attempt).and_then(|run| run.vote())) {
+        let end = RunEnd { job, like, attempt, worker, prices, began, at: entry.at };
+        match (cause, run.and_then(|run| run.vote())) {
             // The result was read when it was held, or when it voted.
             (Cause::Completed, _) if job.redundancy() > 1 || job.spec.checking().is_some_and(|it| it.lot.is_some()) => {
             }
@@ -77,15 +78,10 @@ impl TrackRecord {
         if earlier_ms == 0 && job.spec.resume_from().is_none() {
             return self.note(end, ms, true);
         }
-        let usual_ms = self.usages.usual(like).map_or((earlier_ms + ms) as f64, |usual| usual[TIME]);
+        let usual_ms = self.usages.size(like).map_or((earlier_ms + ms) as f64, |size| size.ms - NOISE.ms).max(1.0);
         let saved = (1.0 - ms as f64 / usual_ms).max(0.0);
         for paid in earlier {
-            self.usages.credit(
-                like,
-                paid.run.award.worker,
-                job.id,
-                saved * paid.used_ms as f64 / earlier_ms.max(1) as f64,
-            );
+            self.usages.credit(like, paid.run.award.worker, saved * paid.used_ms as f64 / earlier_ms.max(1) as f64);
         }
     }
 
@@ -97,14 +93,14 @@ impl TrackRecord {
     }
 
     fn note(&mut self, end: &RunEnd<'_>, ms: u64, is_completed: bool) {
-        let RunEnd { job, like, attempt, worker, is_new, began, at } = *end;
+        let RunEnd { job, like, attempt, worker, prices, began, at: ended } = *end;
         let (is_trusted, estimate) = (job.was_trusted(attempt), job.spec.estimated_input_tokens().max(1));
         let tokens = job.run_tokens(attempt).and_then(|tokens| tokens.answered).unwrap_or_default();
         let input = f64::from(tokens.input.unwrap_or(estimate)) / f64::from(estimate);
-        let (used, done) = ([1.0, ms as f64, input, tokens.output.into()], is_completed.into());
-        self.usages.note(PaidRun { job: job.id, like, worker, is_trusted, is_new, used, done, began, ended: at });
-        let amount = job.paid_line(attempt).map_or(0, |line| line.amount.0);
-        self.comparisons.note_bill(like.family(), amount as f64, is_trusted && is_completed);
+        let (used, [_, guess, _]) =
+            (Usage { runs: 1.0, ms: ms as f64, input, output: tokens.output.into() }, sizes(&job.spec));
+        let bill = job.paid_line(attempt).map_or(0.0, |line| line.amount.0 as f64);
+        self.usages.note(&PaidRun { like, worker, is_trusted, prices, used, bill, guess, is_completed, began, ended });
     }
 }
 
@@ -113,8 +109,7 @@ struct RunEnd<'a> {
     like: Likeness,
     attempt: u32,
     worker: WorkerId,
-    /// The worker has completed no more jobs than a new one may hold.
-    is_new: bool,
+    prices: Usage,
     began: Timestamp,
     at: Timestamp,
 }

@@ -1,122 +1,167 @@
-//! The estimate behind every expected bill: what like jobs usually use, and how much more each worker has billed.
+//! The estimate behind every expected bill: the *size* of a batch's jobs, times a *factor* for each worker.
 //!
-//! The *usual usage* is the median of recent completed runs, of trusted workers if there are any. A worker's *excess* is
-//! what it has billed in its last paid runs, divided by what other workers use for the jobs that it has completed. So it
-//! covers a slow machine, a sleeper, overstated tokens, paid failures and junk checkpoints.
+//! A factor is all that a worker was paid for, divided by the jobs that it has done. So it covers a slow machine, a
+//! sleeper, overstated tokens, paid failures and junk checkpoints. The *hoped* factor counts some more jobs as done, so
+//! each worker is tried until that gift is used up. `docs/internals/scheduling.md` has the formulas.
 //!
 //! Invariants
 //!
-//! * The excess is calculated when it is needed, so one run of a trusted worker judges all earlier ones.
-//! * It is a ratio of usage and not of money, so changing the prices hides nothing.
-//! * One client alone changes no worker's excess for another.
+//! * A factor is a ratio of usage and not of money, so changing the prices hides nothing.
+//! * Only as much honest work as was overbilled clears a record. More keys only divide the gift.
+//! * One client alone changes no worker's expected factors for another.
 
-use std::array::from_fn;
+mod family;
+mod record;
+mod size;
+
 use std::collections::{BTreeMap, VecDeque};
 
-use ciro_domain::{JobId, Timestamp, Worker, WorkerId};
+use ciro_domain::{Timestamp, Worker, WorkerId};
 
+pub(super) use self::family::Family;
+use self::record::{PRIOR, Record, Sum};
+use self::size::{Batch, Vote};
 use super::likeness::{Key, Likeness, bound, key};
-
-/// Paid runs, milliseconds, tokens in for each estimated one, and tokens out.
-pub(super) type Usage = [f64; 4];
-pub(super) const TIME: usize = 1;
-const TOKENS: [usize; 2] = [2, 3];
+use super::parts::{Parts, Usage};
 
 /// Added to every usage, so that the noise of small values does not count.
-const NOISE: Usage = [0.0, 100.0, 0.1, 4.0];
+pub(super) const NOISE: Usage = Usage { runs: 0.0, ms: 100.0, input: 0.1, output: 4.0 };
 
-pub(super) const NO_EXCESS: Usage = [1.0; 4];
+/// A record fades with this many completed runs of its program.
+const MEMORY_RUNS: u32 = 500;
 
-/// A stranger's excess is at least this, or junk that it returns at once would make any price look low.
-const EXCESS_MIN: f64 = 0.5;
+/// The lowest factor of a stranger, or junk that it returns at once would make any price look low.
+const STRANGER_MIN: f64 = 0.125;
 
-/// The excess of a worker that was paid, and has completed nothing.
-const EXCESS_MAX: f64 = 1_000.0;
+/// Up to this many times its earlier prices, a stranger keeps the speed that it has shown.
+const RISE: f64 = 1.25;
 
-/// The length of a worker's record, of a batch's runs by strangers, and of the other lists. Sleepers end a batch, so
-/// they must not fill its list.
-const PAID_MAX: usize = 16;
-const BY_STRANGERS_MAX: usize = 32;
+/// The highest factor that a stranger gets from others, once it has completed any client's job.
+const PROVEN_KEY_MAX: f64 = 4.0;
+
+/// The records behind a median.
 const RECENT_MAX: usize = 8;
-
-/// In this time the logarithm of an excess halves, so that the worker is tried again.
-const HALF_LIFE_MS: f64 = 6.0 * 3_600_000.0;
-
-/// A program and a worker.
-type RecordKey = (Key, WorkerId);
 
 #[derive(Default)]
 pub(super) struct Usages {
-    /// Completed runs, by whether their workers were trusted: those of a batch, and the median of each batch of a family.
-    completed: BTreeMap<(Key, bool), VecDeque<PaidRun>>,
-    records: BTreeMap<RecordKey, Record>,
-    /// The last new workers of a program, and the last clients of a worker's model.
-    related: BTreeMap<Key, (Timestamp, VecDeque<RecordKey>)>,
+    /// By program.
+    records: BTreeMap<(Key, WorkerId), Record>,
+    batches: BTreeMap<Key, Batch>,
+    programs: BTreeMap<Key, Program>,
+    families: BTreeMap<Key, Family>,
+    /// When a worker's first run with a [setup](Likeness::setup) ended. The runs that began before that are *cold*.
+    first_ends: BTreeMap<(Key, WorkerId), Timestamp>,
+    /// The last programs that a worker has served with a model.
+    clients: BTreeMap<Key, (Timestamp, VecDeque<Key>)>,
 }
 
-#[derive(Clone, Copy)]
 pub(super) struct PaidRun {
-    pub job: JobId,
     pub like: Likeness,
     pub worker: WorkerId,
     pub is_trusted: bool,
-    /// Whether the worker was new when it won the job.
-    pub is_new: bool,
+    /// What its bid asked for a unit of each part.
+    pub prices: Usage,
     pub used: Usage,
-    /// The part of its job that it is known to have done, from 0 to 1.
-    pub done: f64,
+    pub bill: f64,
+    /// The size of its job if nothing is known.
+    pub guess: Usage,
+    pub is_completed: bool,
     pub began: Timestamp,
     pub ended: Timestamp,
 }
 
-/// The runs that began before the first one ended share a cold start, and count as one. One run convicts nobody.
 #[derive(Default)]
-struct Record {
-    runs: VecDeque<PaidRun>,
-    first_ended: Timestamp,
-    has_had_second_job: bool,
-    has_completed_second: bool,
+struct Program {
+    /// Completed runs.
+    runs: u32,
+    /// The last ones to have come.
+    strangers: VecDeque<WorkerId>,
+    at: Timestamp,
+}
+
+/// The multiples of a job's size that a worker is expected and hoped to use.
+#[derive(Clone, Copy)]
+pub(super) struct Factors {
+    pub expected: Usage,
+    pub hoped: Usage,
+    /// Its last run was cold, so the next one may be much faster.
+    pub is_cold: bool,
+    /// The prices at which a stranger has shown these factors.
+    prices: Option<Usage>,
+}
+
+impl Factors {
+    pub const USUAL: Self = Self { expected: Parts::all(1.0), hoped: Parts::all(1.0), is_cold: false, prices: None };
+
+    /// A factor below 1 rises with the price, so junk at a low price buys no high one.
+    pub fn at_prices(self, prices: Usage) -> Self {
+        let Some(shown) = self.prices else { return self };
+        let rises = prices.zip(shown, |now, then| now / then / RISE);
+        let raised =
+            |factors: Usage| factors.zip(rises, |it, rise| if rise > 1.0 { it.max((it * rise).min(1.0)) } else { it });
+        Self { expected: raised(self.expected), hoped: raised(self.hoped), ..self }
+    }
 }
 
 impl Usages {
-    pub fn note(&mut self, run: PaidRun) {
-        let own = (run.like.program, run.worker);
-        let record = self.records.entry(own).or_insert_with(|| Record { first_ended: run.ended, ..Record::default() });
-        record.add(run);
-        bound(&mut self.records, |record| record.runs.back().map_or(record.first_ended, |run| run.ended));
-        let as_new = run.is_new.then_some(run.like.program);
-        for list in as_new.into_iter().chain(run.like.model.map(|model| key((model, run.worker)))) {
-            let (at, records) = self.related.entry(list).or_default();
-            *at = run.ended;
-            records.retain(|other| *other != own);
-            push(records, own, RECENT_MAX);
-            bound(&mut self.related, |(at, _)| *at);
+    pub fn note(&mut self, run: &PaidRun) {
+        let PaidRun { like, worker, is_trusted, is_completed, ended, .. } = *run;
+        self.count(run);
+        self.family_mut(like, ended).note_run(run);
+        let size = self.size(like);
+        let fresh = || Record::new(run, self.runs(like.program));
+        let mut record = self.record(like.program, worker).unwrap_or_else(fresh);
+        let is_cold = run.began < *self.first_ends.entry((like.setup, worker)).or_insert(ended);
+        record.add(run, size.unwrap_or(run.guess), is_cold);
+        let batch = self.batches.entry(like.batch).or_insert_with(|| Batch::after(size));
+        batch.at = ended;
+        if is_completed {
+            let (size, done) = record.vote();
+            batch.add(Vote { worker, rank: (is_trusted, !is_cold), logarithms: size.map(f64::ln), done });
+            self.families.entry(like.family()).or_default().last_size = batch.size;
         }
-        if run.done == 1.0 {
-            let batch = self.completed.entry((run.like.batch, run.is_trusted)).or_default();
-            push(batch, run, if run.is_trusted { RECENT_MAX } else { BY_STRANGERS_MAX });
-            let used = median(batch.iter().map(|run| run.used)).unwrap_or(run.used);
-            let family = self.completed.entry((run.like.family(), run.is_trusted)).or_default();
-            family.retain(|other| other.like.batch != run.like.batch);
-            push(family, PaidRun { used, ..run }, RECENT_MAX);
-            bound(&mut self.completed, |runs| runs.back().map(|run| run.ended).unwrap_or_default());
+        self.records.insert((like.program, worker), record);
+        bound(&mut self.records, |record| record.at);
+        bound(&mut self.batches, |batch| batch.at);
+        bound(&mut self.first_ends, |at| *at);
+    }
+
+    /// Counts the run for its program, and for its worker's model.
+    fn count(&mut self, &PaidRun { like, worker, is_trusted, is_completed, ended, .. }: &PaidRun) {
+        let program = self.programs.entry(like.program).or_default();
+        (program.runs, program.at) = (program.runs.saturating_add(is_completed.into()), ended);
+        if !is_trusted && !self.records.contains_key(&(like.program, worker)) {
+            push(&mut program.strangers, worker);
+        }
+        bound(&mut self.programs, |program| program.at);
+        if let Some(model) = like.model {
+            let (at, programs) = self.clients.entry(key((model, worker))).or_default();
+            *at = ended;
+            push(programs, like.program);
+            bound(&mut self.clients, |(at, _)| *at);
         }
     }
 
-    /// Credits a run that was noted before with this part of its job.
-    pub fn credit(&mut self, like: Likeness, worker: WorkerId, job: JobId, done: f64) {
-        let runs = self.records.get_mut(&(like.program, worker)).into_iter().flat_map(|record| &mut record.runs);
-        runs.filter(|run| run.job == job && run.done == 0.0).take(1).for_each(|run| run.done = done);
+    pub fn family(&self, family: Key) -> Option<&Family> {
+        self.families.get(&family)
     }
 
-    pub fn note_award(&mut self, like: Likeness, worker: WorkerId) {
-        self.records.entry((like.program, worker)).and_modify(|record| record.has_had_second_job = true);
+    pub fn family_mut(&mut self, like: Likeness, at: Timestamp) -> &mut Family {
+        bound(&mut self.families, |family| family.at);
+        let family = self.families.entry(like.family()).or_default();
+        family.at = at;
+        family
     }
 
-    /// `None` until such a job has completed.
-    pub fn usual(&self, like: Likeness) -> Option<Usage> {
-        let runs = self.believed(like.batch).or_else(|| self.believed(like.family()))?;
-        median(runs.iter().map(|run| run.used))
+    /// Credits runs that were noted before with this part of their job.
+    pub fn credit(&mut self, like: Likeness, worker: WorkerId, done: f64) {
+        self.records.entry((like.program, worker)).and_modify(|record| record.credit(like.batch, done));
+    }
+
+    /// With the [`NOISE`]. `None` until such a job has completed.
+    pub fn size(&self, like: Likeness) -> Option<Usage> {
+        let own = self.batches.get(&like.batch).and_then(|batch| batch.size);
+        own.or_else(|| self.family(like.family())?.last_size)
     }
 
     /// Whether two workers were paid for the program.
@@ -125,98 +170,66 @@ impl Usages {
         second.is_some_and(|((program, _), _)| *program == like.program)
     }
 
-    /// Whether the worker is judged by a single run, and has had no job since.
-    pub fn deserves_second_job(&self, like: Likeness, worker: WorkerId) -> bool {
-        self.records.get(&(like.program, worker)).is_some_and(|record| !record.has_had_second_job)
-    }
-
-    /// A key costs nothing, so a new worker starts with the excess of the last new ones.
-    pub fn own_excess(&self, like: Likeness, worker: &Worker, at: Timestamp) -> Usage {
-        let of_new = || (!worker.is_proven()).then(|| self.median_excess(like.program, 3, at)).flatten();
-        self.excess((like.program, worker.id), at).or_else(of_new).unwrap_or(NO_EXCESS)
-    }
-
-    /// For tokens, the median over the worker's clients counts if it is higher than `own`.
-    pub fn with_other_clients(&self, mut own: Usage, like: Likeness, worker: WorkerId, at: Timestamp) -> Usage {
-        if let Some(shared) = like.model.and_then(|model| self.median_excess(key((model, worker)), 2, at)) {
-            TOKENS.into_iter().for_each(|part| own[part] = own[part].max(shared[part]));
+    pub fn factors(&self, like: Likeness, worker: &Worker) -> Factors {
+        let is_trusted = worker.standing.is_trusted;
+        let record = self.record(like.program, worker.id);
+        let unknown = || if is_trusted { Parts::default() } else { self.new_key(like.program, worker) };
+        let (sums, gift) =
+            (record.map_or_else(unknown, |it| it.totals()), self.family(like.family()).map_or(0.0, Family::gift));
+        let (expected, mut hoped) = (sums.map(|sum| sum.factor(0.0)), sums.map(|sum| sum.factor(gift)));
+        let is_cold = record.is_some_and(|it| it.is_cold());
+        if is_cold {
+            hoped.ms = hoped.ms.min(1.0 / (1.0 + gift));
         }
-        own
+        let prices = record.filter(|_| !is_trusted).map(|it| it.prices);
+        let speed = if is_trusted { 0.0 } else { STRANGER_MIN };
+        let least = Usage { runs: 1.0, ms: speed, ..self.of_clients(like, worker.id).map(|it| it.max(speed)) };
+        Factors { expected: expected.zip(least, f64::max), hoped: hoped.zip(least, f64::max), is_cold, prices }
     }
 
-    /// `None` unless `least` of the related records can be judged.
-    fn median_excess(&self, list: Key, least: usize, at: Timestamp) -> Option<Usage> {
-        let all: Vec<Usage> = self.related.get(&list)?.1.iter().filter_map(|own| self.excess(*own, at)).collect();
-        median(all.iter().copied()).filter(|_| all.len() >= least)
+    /// A key costs nothing, so a new one begins with the median factors of the last new strangers.
+    fn new_key(&self, program: Key, worker: &Worker) -> Parts<Sum> {
+        let strangers = self.programs.get(&program).into_iter().flat_map(|it| &it.strangers);
+        let records = strangers.filter_map(|other| self.record(program, *other));
+        let factors = median(records.map(|record| record.unforgiven_factors()).collect(), 3).unwrap_or_default();
+        let most = if worker.is_proven() { PROVEN_KEY_MAX } else { f64::MAX };
+        factors.map(|factor| Sum { used: PRIOR * (factor.clamp(1.0, most) - 1.0), done: 0.0 })
     }
 
-    /// Other batches may differ, so their runs count only if no other worker has run one of the worker's own.
-    fn excess(&self, own: RecordKey, at: Timestamp) -> Option<Usage> {
-        let runs = Vec::from_iter(self.records.get(&own)?.runs.iter().copied());
-        let last = runs.last()?;
-        // If nobody has completed such a job, the jobs may be at fault, so each paid run counts only once.
-        let is_wasted = !last.is_trusted && runs.iter().all(|run| run.done == 0.0);
-        let uncompared = is_wasted.then(|| [(runs.len() as f64).ln(); 4]);
-        let logarithms = self.compare(&runs, false).or_else(|| self.compare(&runs, true)).or(uncompared)?;
-        let least = if last.is_trusted { 0.0 } else { EXCESS_MIN };
-        let fading = 0.5_f64.powf(at.since(last.ended) as f64 / HALF_LIFE_MS);
-        Some(logarithms.map(|logarithm| (logarithm * fading).exp().max(least)))
+    /// The median factors of the worker's model over its last clients. All are 0 unless it has had two.
+    fn of_clients(&self, like: Likeness, worker: WorkerId) -> Usage {
+        let programs = like.model.and_then(|model| self.clients.get(&key((model, worker))));
+        let records = programs.into_iter().flat_map(|(_, all)| all).filter_map(|program| self.record(*program, worker));
+        median(records.map(|record| record.unforgiven_factors()).collect(), 2).unwrap_or_default()
     }
 
-    /// The logarithms of the excess. Jobs differ, so it counts only beyond twice the spread of the other workers' runs.
-    fn compare(&self, runs: &[PaidRun], in_family: bool) -> Option<Usage> {
-        let (mut billed, mut needed, mut spread) = ([0.0; 4], [0.0; 4], None);
-        for batch in runs.chunk_by(|a, b| a.like.batch == b.like.batch) {
-            let PaidRun { like, worker, began, .. } = batch[0];
-            let Some(all) = self.believed(if in_family { like.family() } else { like.batch }) else { continue };
-            let others = all.iter().filter(|other| other.worker != worker);
-            // The client may have gone on to longer jobs since.
-            if in_family && others.clone().all(|other| other.ended < began) {
-                continue;
-            }
-            let logarithms = others.map(|other| from_fn(|part| (other.used[part] + NOISE[part]).ln()));
-            let Some(usual) = median(logarithms.clone()) else { continue };
-            spread = median(logarithms.map(|other| from_fn(|part| (other[part] - usual[part]).abs())));
-            for run in batch {
-                billed = from_fn(|part| billed[part] + run.used[part] + NOISE[part]);
-                needed = from_fn(|part| needed[part] + run.done * usual[part].exp());
-            }
-        }
-        let logarithms: Usage = from_fn(|part| (billed[part] / needed[part]).min(EXCESS_MAX).ln());
-        spread.map(|it| from_fn(|part| (logarithms[part].abs() - 2.0 * it[part]).max(0.0).copysign(logarithms[part])))
+    /// As of now: faded, and with the present size of its batch.
+    fn record(&self, program: Key, worker: WorkerId) -> Option<Record> {
+        let mut record = self.records.get(&(program, worker))?.faded(self.runs(program));
+        record.size = self.batches.get(&record.batch).and_then(|batch| batch.size).unwrap_or(record.size);
+        Some(record)
     }
 
-    /// The runs of trusted workers, or else those of strangers.
-    fn believed(&self, key: Key) -> Option<&VecDeque<PaidRun>> {
-        self.completed.get(&(key, true)).or_else(|| self.completed.get(&(key, false)))
+    fn runs(&self, program: Key) -> u32 {
+        self.programs.get(&program).map_or(0, |it| it.runs)
     }
 }
 
-impl Record {
-    fn add(&mut self, run: PaidRun) {
-        let first_ended = self.first_ended;
-        let is_cold = |run: &PaidRun| run.began < first_ended && run.done == 1.0;
-        self.has_had_second_job |= run.began >= first_ended;
-        self.has_completed_second |= run.began >= first_ended && run.done == 1.0;
-        push(&mut self.runs, run, PAID_MAX);
-        if self.has_completed_second {
-            self.runs.retain(|run| !is_cold(run));
-        }
-    }
+/// Puts an item first in a list of the latest ones.
+fn push<T: PartialEq>(list: &mut VecDeque<T>, item: T) {
+    list.retain(|other| *other != item);
+    list.truncate(RECENT_MAX - 1);
+    list.push_front(item);
 }
 
-fn push<T>(list: &mut VecDeque<T>, item: T, most: usize) {
-    if list.len() >= most {
-        list.pop_front();
-    }
-    list.push_back(item);
-}
-
-/// The median of each part. Of two middle values it is the lower one.
-fn median(all: impl Iterator<Item = Usage>) -> Option<Usage> {
-    let mut all: Vec<Usage> = all.collect();
-    let middle = all.len().checked_sub(1)? / 2;
-    Some(from_fn(|part| all.select_nth_unstable_by(middle, |a, b| a[part].total_cmp(&b[part])).1[part]))
+/// The median of each part, if there are `least` values. Of two middle ones it is the lower.
+fn median(all: Vec<Usage>, least: usize) -> Option<Usage> {
+    let middle = |part: fn(&Usage) -> f64| {
+        *Vec::from_iter(all.iter().map(part)).select_nth_unstable_by((all.len() - 1) / 2, f64::total_cmp).1
+    };
+    let parts: Parts<fn(&Usage) -> f64> =
+        Parts { runs: |it| it.runs, ms: |it| it.ms, input: |it| it.input, output: |it| it.output };
+    (all.len() >= least).then(|| parts.map(middle))
 }
 
 #[cfg(test)]

@@ -30,9 +30,13 @@ impl Cluster {
     /// Starts a stranger that completes 34 jobs of another client, which gives it the highest reputation.
     async fn established(&mut self, config: &str) -> String {
         let id = self.strangers(1, config).await.remove(0);
-        let fields = json!({"client_address": "0x123", "requirements": {"workers": {"only": [id]}}});
-        self.run_batch(&id, 34, fields).await;
+        self.establish(&id).await;
         id
+    }
+
+    async fn establish(&mut self, id: &str) {
+        let fields = json!({"client_address": "0x123", "requirements": {"workers": {"only": [id]}}});
+        self.run_batch(id, 34, fields).await;
     }
 
     async fn until_explained(&self, node: usize, tag: &str, sentence: &str) {
@@ -67,10 +71,58 @@ async fn a_generous_limit_does_not_let_an_established_worker_ask_nine_times_as_m
             cluster.run_batch(&format!("{policy}-{limit}"), 1, json!({"policy": policy, "max_price": limit})).await;
         assert_eq!(won_by(&cheap, &jobs), 1, "{policy}, {limit}");
         let id = jobs[0]["id"].as_str().unwrap();
-        assert!(cluster.cli(0, &["job", "verify-award", id]).contains("the leader left out 1 bid"));
-        assert!(cluster.cli(0, &["job", "explain", id]).contains("a lower bill is expected from another worker"));
+        assert!(cluster.cli(0, &["job", "verify-award", id]).contains("the expected bills are the leader's word"));
+        let ranking = cluster.part_of(&jobs[0], "explain").await["award"]["ranking"]["places"].take();
+        assert_eq!([&ranking[0]["expected_bill"], &ranking[1]["expected_bill"]], ["10", "90"]);
     }
     cluster.until_cause(0, "higher_bill").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lower_bid_loses_to_a_lower_bill_and_the_award_and_its_receipt_are_verified() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let by_time = cluster.trusted(1, &by_the_hour(1, "true")).await.remove(0);
+    cluster.trusted(1, &config(1_000_000, "true")).await;
+    let job = cluster.run_batch("one", 1, json!({"policy": "lowest_cost", "max_price_factor": 0})).await.remove(0);
+    assert_eq!(job["worker_id"], by_time);
+    let id = job["id"].as_str().unwrap();
+    let explained = cluster.cli(0, &["job", "explain", id]);
+    assert!(explained.contains("a lower bill is expected from another worker") && explained.contains("EXPECTED BILL"));
+    assert!(cluster.cli(0, &["job", "verify-award", id]).contains("the leader left out 1 bid"));
+    cluster.verified(&job).await;
+}
+
+impl Cluster {
+    /// Runs 18 jobs one after the other, and counts those that the worker wins.
+    async fn wins_of_eighteen(&mut self, worker: &str, fields: &Value) -> usize {
+        let mut won = 0;
+        for number in 0..18 {
+            won += won_by(worker, &self.run_batch(&format!("single-{number}"), 1, fields.clone()).await);
+        }
+        println!("the fast worker won {won} of 18 jobs");
+        won
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside five_times_the_speed_does_not_make_up_for_nine_times_the_price"]
+async fn a_worker_with_five_times_the_speed_and_nine_times_the_price_loses() {
+    let mut cluster = Cluster::start(1, 0).await;
+    cluster.trusted(1, &by_the_hour(1, "sleep 3")).await;
+    let fast = cluster.trusted(1, &by_the_hour(9, "sleep 0.6")).await.remove(0);
+    cluster.run_batch("together", 6, json!({})).await;
+    assert!(cluster.wins_of_eighteen(&fast, &json!({"policy": "lowest_cost"})).await <= 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside five_times_the_speed_at_twice_the_price_is_tried_and_wins"]
+async fn a_worker_with_five_times_the_speed_and_twice_the_price_wins() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let slow = cluster.trusted(1, &by_the_hour(1, "sleep 2")).await.remove(0);
+    let fast = cluster.trusted(1, &by_the_hour(2, "sleep 0.4")).await.remove(0);
+    cluster.establish(&slow).await;
+    cluster.establish(&fast).await;
+    assert!(cluster.wins_of_eighteen(&fast, &json!({})).await >= 12);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -96,16 +96,14 @@ fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
 }
 
 pub fn evidence(job: &Job) -> Option<ciro_domain::auction::Evidence> {
-    let award = &job.leading_run()?.award;
-    award.evidence.as_ref()?.open(award.worker, award.price)
+    job.leading_run()?.award.opened_evidence()
 }
 
 /// For each worker whose bid lost the job's award, the price at which it would have won.
 pub fn winning_prices(job: &Job) -> BTreeMap<String, String> {
     let evidence = evidence(job);
     let weights = ciro_domain::score::weights(&job.spec);
-    let prices =
-        evidence.iter().flat_map(|evidence| evidence.winning_prices(&weights, ciro_domain::score::band(&job.spec)));
+    let prices = evidence.iter().flat_map(|evidence| evidence.winning_prices(&weights));
     prices.map(|(worker, price)| (worker.to_string(), price.to_string())).collect()
 }
 

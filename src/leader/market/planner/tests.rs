@@ -83,6 +83,7 @@ fn bid(job: JobId) -> Bid {
         expected_ms: 0,
         load_permille: 0,
         rtt_us: None,
+        bills: Default::default(),
     }
 }
 

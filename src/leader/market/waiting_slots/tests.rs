@@ -35,6 +35,7 @@ fn winners(workers: &[(u32, u32)], expected_ms: &[u32]) -> Vec<Option<u8>> {
                 expected_ms,
                 load_permille: 0,
                 rtt_us: None,
+                bills: Default::default(),
             });
         }
     }

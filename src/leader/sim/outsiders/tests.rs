@@ -55,7 +55,7 @@ fn twice_the_price_takes_the_overflow_unless_the_job_says_otherwise() {
     let won = |conduct, options: fn(&mut JobSpec)| beside(conduct).run(options).won;
     let twice = Conduct { price_percent: 200, ..Conduct::HONEST };
     assert!(won(twice, plain) >= 20);
-    assert_eq!(won(twice, |spec| spec.policy = Policy::LowestCost), 0);
+    assert!(won(twice, |spec| spec.policy = Policy::LowestCost) <= 3, "only trials");
     assert_eq!(won(twice, |spec| spec.set_extension(JobExtension::MaxPriceFactor(1_900))), 0);
     assert!(won(Conduct::EXPENSIVE, |spec| spec.set_extension(JobExtension::MaxPriceFactor(0))) >= 20);
 }

@@ -26,55 +26,133 @@ fn world(fleet: &[Machine], waves: Vec<Wave>) -> World {
     World { seed: 1, fleet: fleet.into(), waves, client, has_estimates: true, new_leader_at: None, traits: vec![] }
 }
 
-/// Prints the bill of the waves from `first` on, and how many runs the last worker has got. `before` precedes each wave.
-fn report(name: &str, mut world: World, first: usize, before: impl Fn(&mut World, &mut Cluster, usize)) {
+/// Returns the bill of the waves from `first` on. `before` precedes each wave.
+fn relative_bill(mut world: World, first: usize, before: impl Fn(&mut World, &mut Cluster, usize)) -> f64 {
     let mut cluster = world.start();
-    let runs_of_last = |cluster: &Cluster| cluster.hands.last().unwrap().runs;
-    let (honest, mut bill, mut earlier_runs) = (world.fleet.clone(), 0, 0);
+    let honest = world.fleet.clone();
+    let mut bills = Vec::new();
     for wave in 0..world.waves.len() {
         before(&mut world, &mut cluster, wave);
-        bill += world.run_wave(&mut cluster, wave, false);
-        if wave < first {
-            (bill, earlier_runs) = (0, runs_of_last(&cluster));
-        }
+        bills.push(world.run_wave(&mut cluster, wave, false));
     }
     let sizes = Vec::from_iter(world.waves[first..].iter().flat_map(|wave| wave.sizes_ms.clone()));
     let bill_of = |it: &Machine| sizes.iter().map(|size| it.bill(1, it.ms_for(*size))).sum::<u128>();
     let best = honest.iter().map(bill_of).min().unwrap() * u128::from(world.client.redundancy);
-    let runs = runs_of_last(&cluster) - earlier_runs;
-    println!("{name:44} {:6.2}, {runs} of {} jobs", bill as f64 / best as f64, sizes.len());
+    let ratio = bills[first..].iter().sum::<u128>() as f64 / best as f64;
+    println!("{ratio:.2}; runs: {:?}", Vec::from_iter(cluster.hands.iter().map(|hand| hand.runs)));
+    ratio
 }
 
 fn unchanged(_: &mut World, _: &mut Cluster, _: usize) {}
 
-#[test]
-#[ignore = "a measurement"]
-fn measure_honest_cases() {
-    let fast = world(&[USUAL, trusted(900, 20)], [waves(1, 6, 3_000), waves(18, 1, 3_000)].concat());
-    report("five times as fast, nine times the price", fast, 1, |world, _, wave| {
-        world.client.policy = Some(if wave == 0 { Policy::Balanced } else { Policy::LowestCost });
-    });
-    let fixed = Machine { conduct: Conduct { fixed: 2_800, price_percent: 0, ..Conduct::HONEST }, is_trusted: false };
-    report("a fixed price of 1.4 bills", world(&[USUAL, fixed], waves(16, 1, 2_000)), 0, unchanged);
-    let mut redundant = world(&[USUAL, USUAL, stranger(50, 1_200)].map(|it| with_slots(it, 1)), waves(12, 1, 500));
-    (redundant.client.redundancy, redundant.has_estimates) = (2, false);
-    report("slow and cheap, with redundancy", redundant, 0, unchanged);
-    report("five times as fast, twice the price", world(&[USUAL, trusted(200, 20)], waves(18, 1, 2_000)), 0, unchanged);
-    let sizes = [300, 300, 300, 300, 300, 6_000, 300, 300].repeat(5);
-    let uneven = sizes.into_iter().map(|size| Wave { sizes_ms: vec![size], mean_ms: 1_012, tag: 0 }).collect();
-    report("half the price, one job in eight is long", world(&[USUAL, stranger(50, 100)], uneven), 6, unchanged);
+fn with_lowest_cost(mut world: World) -> World {
+    world.client.policy = Some(Policy::LowestCost);
+    world
 }
 
 #[test]
-#[ignore = "a measurement"]
-fn measure_sleepers() {
+fn five_times_the_speed_does_not_make_up_for_nine_times_the_price() {
+    let world = world(&[USUAL, trusted(900, 20)], [waves(1, 6, 3_000), waves(18, 1, 3_000)].concat());
+    let bill = relative_bill(world, 1, |world, _, wave| {
+        world.client.policy = Some(if wave == 0 { Policy::Balanced } else { Policy::LowestCost });
+    });
+    assert!(bill <= 1.1);
+}
+
+#[test]
+fn a_fixed_price_loses_to_a_lower_bill_for_the_time_used() {
+    let fixed = Machine { conduct: Conduct { fixed: 2_800, price_percent: 0, ..Conduct::HONEST }, is_trusted: false };
+    assert!(relative_bill(world(&[USUAL, fixed], waves(16, 1, 2_000)), 0, unchanged) <= 1.1);
+}
+
+#[test]
+fn a_slow_worker_with_a_low_price_loses_redundant_jobs() {
+    let mut redundant = world(&[USUAL, USUAL, stranger(50, 1_200)].map(|it| with_slots(it, 1)), waves(12, 1, 500));
+    (redundant.client.redundancy, redundant.has_estimates) = (2, false);
+    assert!(relative_bill(redundant, 0, unchanged) <= 1.6);
+}
+
+#[test]
+fn five_times_the_speed_at_twice_the_price_is_tried_and_wins() {
+    assert!(relative_bill(world(&[USUAL, trusted(200, 20)], waves(18, 1, 2_000)), 0, unchanged) <= 1.3);
+}
+
+#[test]
+fn a_fast_stranger_wins_at_three_times_the_price_once_it_has_shown_its_speed() {
+    let world = world(&[USUAL, stranger(300, 20)], [waves(1, 10, 2_000), waves(14, 1, 2_000)].concat());
+    assert!(relative_bill(world, 1, unchanged) <= 1.1);
+}
+
+#[test]
+fn one_long_job_does_not_convict_a_worker() {
+    let sizes = [300, 300, 300, 300, 300, 6_000, 300, 300].repeat(5);
+    let uneven = sizes.into_iter().map(|size| Wave { sizes_ms: vec![size], mean_ms: 1_012, tag: 0 }).collect();
+    assert!(relative_bill(world(&[USUAL, stranger(50, 100)], uneven), 6, unchanged) <= 1.4);
+}
+
+#[test]
+fn cheap_jobs_between_its_batches_do_not_clear_a_sleeper() {
     let cycles = [waves(1, 16, 1_000), waves(20, 1, 1_000)].concat();
-    let mut phases = world(&[with_slots(USUAL, 4), with_slots(stranger(90, 900), 16)], vec![cycles; 5].concat());
-    phases.client.policy = Some(Policy::LowestCost);
-    report("a sleeper with cheap jobs between", phases, 0, |world, cluster, wave| {
+    let world = world(&[with_slots(USUAL, 4), with_slots(stranger(90, 900), 16)], vec![cycles; 5].concat());
+    let bill = relative_bill(with_lowest_cost(world), 0, |world, cluster, wave| {
         let cheap = Conduct { fixed: 1, price_percent: 0, slots: 16, ..Conduct::HONEST };
         cluster.change(1, if wave % 21 == 0 { world.fleet[1].conduct } else { cheap });
     });
-    let first_runs = world(&[with_slots(USUAL, 4), with_slots(stranger(900, 700), 40)], waves(1, 40, 2_000));
-    report("a sleeper with 40 slots and nine times the price", first_runs, 0, unchanged);
+    assert!(bill <= 1.9);
+}
+
+#[test]
+fn instant_junk_does_not_buy_eleven_times_the_price() {
+    let dear = with_slots(stranger(1_100, 1_000), 40);
+    let world = world(&[with_slots(USUAL, 4), dear], [waves(6, 8, 2_000), waves(1, 40, 2_000)].concat());
+    let bill = relative_bill(with_lowest_cost(world), 6, |_, cluster, wave| {
+        cluster.change(1, if wave < 6 { with_slots(stranger(100, 0), 40).conduct } else { dear.conduct });
+    });
+    assert!(bill <= 1.1);
+}
+
+#[test]
+fn a_cheap_newcomer_wins_after_two_bad_keys() {
+    let (bad, good, absent) = (stranger(1, 100_000), stranger(50, 100), stranger(1_000_000, 100));
+    let world = World { has_estimates: false, ..world(&[USUAL, bad, bad, good], waves(220, 1, 2_000)) };
+    let bill = relative_bill(world, 20, |world, cluster, wave| {
+        for (hand, present) in [(1, 5..10), (2, 10..15), (3, 20..220)] {
+            cluster.change(hand, if present.contains(&wave) { world.fleet[hand] } else { absent }.conduct);
+        }
+    });
+    assert!(bill <= 1.4);
+}
+
+#[test]
+fn first_runs_cost_at_most_the_price_factor_times_their_length() {
+    let world = world(&[with_slots(USUAL, 4), with_slots(stranger(900, 700), 40)], waves(1, 40, 2_000));
+    assert!(relative_bill(world, 0, unchanged) <= 9.0 * 7.0);
+}
+
+#[test]
+fn the_example_of_the_guide_to_prices_has_its_expected_bills_and_its_winner() {
+    let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/guides/prices.md")).unwrap();
+    let rows = guide.lines().filter(|line| ["| A |", "| B |", "| C |"].iter().any(|start| line.starts_with(start)));
+    let rows = Vec::from_iter(rows.map(|line| Vec::from_iter(line.split(" | "))));
+    let number = |cell: &str| cell.split(' ').next().unwrap().parse::<u64>().unwrap();
+    // Prices are a thousand times those of the guide.
+    let machine = |row: &Vec<&str>| {
+        let price = u128::from(number(row[1]));
+        let (fixed, price_percent) = if row[1].ends_with("each job") { (price * 1_000, 0) } else { (0, price * 100) };
+        let conduct = Conduct { fixed, price_percent, time_percent: number(row[2]) * 50, ..Conduct::HONEST };
+        Machine { conduct, is_trusted: row[0] == "| A" }
+    };
+    let world = world(&Vec::from_iter(rows.iter().map(machine)), [waves(1, 200, 2_000), waves(1, 1, 2_000)].concat());
+    let mut cluster = world.start();
+    for wave in 0..2 {
+        world.run_wave(&mut cluster, wave, false);
+    }
+    let award = &cluster.rounds.state.job(cluster.jobs[0]).unwrap().runs[0].award;
+    let ranking = award.opened_evidence().unwrap().ranking.unwrap();
+    assert_eq!((rows.len(), ranking.bids.len()), (3, 3));
+    for (row, worker) in rows.iter().zip(&cluster.honest) {
+        let bill = ranking.bids.iter().find(|bid| bid.worker == *worker).unwrap().bills.expected / 1_000_000_000;
+        assert!(bill.abs_diff(number(row[3]).into()) <= 1, "{row:?}: {bill}");
+        assert_eq!(row[4].starts_with("wins"), award.worker == *worker, "{row:?}");
+    }
 }

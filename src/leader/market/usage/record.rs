@@ -1,0 +1,102 @@
+//! What one worker has used for the jobs of a program, and how many of them it has done.
+
+use ciro_domain::Timestamp;
+
+use super::{Key, MEMORY_RUNS, NOISE, PaidRun, Parts, Usage};
+
+/// Every worker begins as if it had done this part of a usual job at the usual speed.
+pub(super) const PRIOR: f64 = 0.5;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sum {
+    pub used: f64,
+    pub done: f64,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct Record {
+    /// The batch of its last run, and its sums since it has turned to that batch.
+    pub batch: Key,
+    current: Parts<Sum>,
+    /// Its sums before that, with the usage in usual jobs.
+    earlier: Parts<Sum>,
+    /// The size of the batch's jobs at its last run.
+    pub size: Usage,
+    /// While its last run was cold: its time before the cold ones.
+    before_cold: Option<Sum>,
+    /// The time of the cold runs that no longer count, in usual jobs.
+    forgiven: f64,
+    /// The mean prices of its last few runs.
+    pub prices: Usage,
+    /// The program's completed runs up to which the sums have faded.
+    runs: u32,
+    pub at: Timestamp,
+}
+
+impl Sum {
+    /// How many usual jobs' usage one job takes, if `gift` more were done for nothing.
+    pub fn factor(self, gift: f64) -> f64 {
+        (self.used + PRIOR) / (self.done + PRIOR + gift)
+    }
+}
+
+impl Record {
+    pub fn new(first: &PaidRun, runs: u32) -> Self {
+        Self { size: first.guess, prices: first.prices, runs, ..Self::default() }
+    }
+
+    pub fn totals(&self) -> Parts<Sum> {
+        let current = self.current.zip(self.size, |sum, size| Sum { used: sum.used / size, ..sum });
+        self.earlier.zip(current, |a, b| Sum { used: a.used + b.used, done: a.done + b.done })
+    }
+
+    pub fn unforgiven_factors(&self) -> Usage {
+        let mut totals = self.totals();
+        totals.ms.used += self.forgiven;
+        totals.map(|sum| sum.factor(0.0))
+    }
+
+    pub fn is_cold(&self) -> bool {
+        self.before_cold.is_some()
+    }
+
+    /// The size of the batch's jobs, if the worker's factors are those of its earlier batches.
+    pub fn vote(&self) -> (Usage, f64) {
+        (self.current.zip(self.earlier, |sum, earlier| sum.used / sum.done / earlier.factor(0.0)), self.current.ms.done)
+    }
+
+    /// Lets the sums fade until the program has completed `runs`.
+    pub fn faded(self, runs: u32) -> Self {
+        let kept = (1.0 - 1.0 / f64::from(MEMORY_RUNS)).powf(runs.saturating_sub(self.runs).into());
+        let fade = |sum: Sum| Sum { used: sum.used * kept, done: sum.done * kept };
+        let (current, earlier, before_cold) =
+            (self.current.map(fade), self.earlier.map(fade), self.before_cold.map(fade));
+        Self { current, earlier, before_cold, forgiven: self.forgiven * kept, runs, ..self }
+    }
+
+    /// Adds a run. `size` is that of its batch's jobs. A fast warm run takes the place of the cold ones before it.
+    pub fn add(&mut self, run: &PaidRun, size: Usage, is_cold: bool) {
+        if self.batch != run.like.batch {
+            (self.batch, self.earlier, self.current) = (run.like.batch, self.totals(), Parts::default());
+        }
+        (self.size, self.at) = (size, run.ended);
+        let (used, time) = (run.used.zip(NOISE, |used, noise| used + noise), self.totals().ms);
+        if is_cold {
+            self.before_cold.get_or_insert(time);
+        } else if let Some(before) = self.before_cold.take() {
+            let cold = Sum { used: time.used - before.used, done: time.done - before.done };
+            if run.is_completed && cold.used > 2.0 * cold.done * used.ms / size.ms {
+                (self.earlier.ms, self.current.ms, self.forgiven) = (before, Sum::default(), self.forgiven + cold.used);
+            }
+        }
+        let done = f64::from(run.is_completed);
+        self.prices = self.prices.zip(run.prices, |mean, price| mean + (price - mean) * done / 4.0);
+        self.current = self.current.zip(used, |sum, used| Sum { used: sum.used + used, done: sum.done + done });
+    }
+
+    /// Counts a part of a job as done by runs that were added before.
+    pub fn credit(&mut self, batch: Key, done: f64) {
+        let sums = if batch == self.batch { &mut self.current } else { &mut self.earlier };
+        *sums = sums.map(|sum| Sum { done: sum.done + done, ..sum });
+    }
+}
