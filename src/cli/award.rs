@@ -147,10 +147,8 @@ impl Trusted {
         ];
         let told = whys.iter().filter(|(count, _)| *count > 0);
         let told = told.map(|(count, why)| format!("not verifiable: {count} better bids were rejected because {why}"));
-        let left_out = format!(
-            "not verifiable: the leader left out {} before it compared the costs",
-            output::counted(self.left_out, "bid")
-        );
+        let left_out =
+            format!("not verifiable: the leader left out {} from the offers", output::counted(self.left_out, "bid"));
         let bills =
             "not verifiable: the expected bills are the leader's word; the ranking follows from them".to_owned();
         told.chain((self.left_out > 0).then_some(left_out)).chain((self.bills > 0).then_some(bills)).collect()

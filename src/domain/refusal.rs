@@ -66,7 +66,7 @@ impl Refusal {
             Self::BilledMore => "it has billed more time or tokens than other workers for such jobs",
             Self::AboveGoingPrice => "its expected bill is too far above the going price",
             Self::DearerBill => "a lower bill is expected from another worker that has room",
-            Self::LacksData => "another worker has the job's files or its image, and asks no more",
+            Self::LacksData => "another worker has the job's files, its image or its process, and asks no more",
             Self::TrialOfAnother => "the job is the trial of a new worker",
             Self::Unsigned => "its bid has no valid signature",
             Self::Outbid => "a better bid won that round, and could not be awarded",

@@ -18,7 +18,9 @@ const workerNames = new Map();
 export async function loadWorkerNames({ attempts, workers, award }) {
   if (!can("read")) return;
   const ids = new Set(
-    [...attempts, ...workers, ...(award?.ranking?.places ?? award?.evidence?.offers ?? [])].flatMap((it) => it.worker_id ?? []),
+    [...attempts, ...workers, ...(award?.ranking?.places ?? award?.evidence?.offers ?? [])].flatMap(
+      (it) => it.worker_id ?? [],
+    ),
   );
   const unknown = [...ids].filter((id) => !workerNames.has(id)).slice(0, NAMES_PER_REFRESH);
   const pages = await Promise.all(unknown.map((search) => get("/workers", { search, state: "all" })));

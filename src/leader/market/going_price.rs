@@ -58,6 +58,8 @@ pub(super) struct Group {
     /// The least and the most that a job may use. Both are its size, once that is known.
     extremes: [Usage; 2],
     has_compared: bool,
+    /// A process for the jobs is gone if it has been idle since before this.
+    kept_since: Timestamp,
     /// The client's available balance if its running jobs cost nothing.
     unspent: Option<Price>,
     /// The workers whose terms are known, and that can be paid.
@@ -131,6 +133,9 @@ impl Survey<'_> {
             size: known.unwrap_or(guess),
             extremes: known.map_or([least, most], |size| [size; 2]),
             has_compared: self.record.usages.has_compared(like),
+            kept_since: Timestamp(
+                job.spec.keep_warm_secs().map_or(0, |secs| self.at.0.saturating_sub(u64::from(secs) * 1_000)),
+            ),
             unspent: job.spec.reserves_from().map(|client| self.state.unspent(client)),
             sellers: BTreeMap::new(),
             going_price: None,
@@ -190,7 +195,7 @@ impl Group {
     /// They are calculated once for a group.
     pub fn factors(&self, usages: &Usages, worker: &Worker) -> Factors {
         let known = self.sellers.get(&worker.id).filter(|seller| seller.bills.usual > 0.0);
-        known.map_or_else(|| usages.factors(self.like, worker), |seller| seller.factors)
+        known.map_or_else(|| usages.factors(self.like, worker, self.kept_since), |seller| seller.factors)
     }
 
     pub fn bills(&self, terms: Terms, factors: Factors) -> Bills {

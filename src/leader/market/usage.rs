@@ -20,7 +20,7 @@ use ciro_domain::{Timestamp, Worker, WorkerId};
 
 pub(super) use self::family::Family;
 use self::record::{PRIOR, Record, Sum};
-use self::size::{Batch, Vote};
+use self::size::Batch;
 use super::likeness::{Key, Likeness, bound, key};
 use super::parts::{Parts, Usage};
 
@@ -105,19 +105,20 @@ impl Factors {
 
 impl Usages {
     pub fn note(&mut self, run: &PaidRun) {
-        let PaidRun { like, worker, is_trusted, is_completed, ended, .. } = *run;
+        let PaidRun { like, worker, is_completed, ended, .. } = *run;
         self.count(run);
         self.family_mut(like, ended).note_run(run);
         let size = self.size(like);
         let fresh = || Record::new(run, self.runs(like.program));
         let mut record = self.record(like.program, worker).unwrap_or_else(fresh);
-        let is_cold = run.began < *self.first_ends.entry((like.setup, worker)).or_insert(ended);
-        record.add(run, size.unwrap_or(run.guess), is_cold);
+        let first_end = self.first_ends.get(&(like.setup, worker)).copied();
+        let has_strangers = self.programs.get(&like.program).is_some_and(|it| !it.strangers.is_empty());
+        record.add(run, size.unwrap_or(run.guess), first_end, has_strangers);
+        self.first_ends.entry((like.setup, worker)).or_insert(ended);
         let batch = self.batches.entry(like.batch).or_insert_with(|| Batch::after(size));
         batch.at = ended;
         if is_completed {
-            let (size, done) = record.vote();
-            batch.add(Vote { worker, rank: (is_trusted, !is_cold), logarithms: size.map(f64::ln), done });
+            batch.add(record.vote(run));
             self.families.entry(like.family()).or_default().last_size = batch.size;
         }
         self.records.insert((like.program, worker), record);
@@ -170,14 +171,15 @@ impl Usages {
         second.is_some_and(|((program, _), _)| *program == like.program)
     }
 
-    pub fn factors(&self, like: Likeness, worker: &Worker) -> Factors {
+    /// A process that was kept for such jobs has ended if its last run did before `kept_since`.
+    pub fn factors(&self, like: Likeness, worker: &Worker, kept_since: Timestamp) -> Factors {
         let is_trusted = worker.standing.is_trusted;
         let record = self.record(like.program, worker.id);
         let unknown = || if is_trusted { Parts::default() } else { self.new_key(like.program, worker) };
         let (sums, gift) =
             (record.map_or_else(unknown, |it| it.totals()), self.family(like.family()).map_or(0.0, Family::gift));
         let (expected, mut hoped) = (sums.map(|sum| sum.factor(0.0)), sums.map(|sum| sum.factor(gift)));
-        let is_cold = record.is_some_and(|it| it.is_cold());
+        let is_cold = record.is_some_and(|it| it.is_cold() && it.at >= kept_since);
         if is_cold {
             hoped.ms = hoped.ms.min(1.0 / (1.0 + gift));
         }

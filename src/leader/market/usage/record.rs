@@ -2,10 +2,15 @@
 
 use ciro_domain::Timestamp;
 
+use super::size::Vote;
 use super::{Key, MEMORY_RUNS, NOISE, PaidRun, Parts, Usage};
 
 /// Every worker begins as if it had done this part of a usual job at the usual speed.
 pub(super) const PRIOR: f64 = 0.5;
+
+/// A trusted worker does not sleep, so a run of over this many times its mean is rather a large job. Beside
+/// strangers it counts in full, as theirs must.
+const OUTLIER: f64 = 8.0;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Sum {
@@ -24,6 +29,8 @@ pub(super) struct Record {
     pub size: Usage,
     /// While its last run was cold: its time before the cold ones.
     before_cold: Option<Sum>,
+    /// Its cold starts since its last warm run.
+    cold_starts: u32,
     /// The time of the cold runs that no longer count, in usual jobs.
     forgiven: f64,
     /// The mean prices of its last few runs.
@@ -36,7 +43,14 @@ pub(super) struct Record {
 impl Sum {
     /// How many usual jobs' usage one job takes, if `gift` more were done for nothing.
     pub fn factor(self, gift: f64) -> f64 {
-        (self.used + PRIOR) / (self.done + PRIOR + gift)
+        // For a worker that has been fast, the prior moves halfway to its speed. Otherwise it hides a tenfold speed.
+        let usual = if self.used < self.done { (self.used / self.done).sqrt() } else { 1.0 };
+        (self.used + PRIOR * usual) / (self.done + PRIOR + gift)
+    }
+
+    /// One run at most doubles a sum of many.
+    fn limit(self, used: f64) -> f64 {
+        if self.done < 1.0 { used } else { used.min(self.used.max(OUTLIER * self.used / self.done)) }
     }
 }
 
@@ -56,13 +70,17 @@ impl Record {
         totals.map(|sum| sum.factor(0.0))
     }
 
+    /// Whether its next run may be much faster. That is not hoped twice in a row.
     pub fn is_cold(&self) -> bool {
-        self.before_cold.is_some()
+        self.before_cold.is_some() && self.cold_starts <= 1
     }
 
     /// The size of the batch's jobs, if the worker's factors are those of its earlier batches.
-    pub fn vote(&self) -> (Usage, f64) {
-        (self.current.zip(self.earlier, |sum, earlier| sum.used / sum.done / earlier.factor(0.0)), self.current.ms.done)
+    pub fn vote(&self, run: &PaidRun) -> Vote {
+        let logarithms =
+            self.current.zip(self.earlier, |sum, earlier| (sum.used / sum.done / earlier.factor(0.0)).ln());
+        let rank = (run.is_trusted, self.before_cold.is_none());
+        Vote { worker: run.worker, rank, logarithms, done: self.current.ms.done }
     }
 
     /// Lets the sums fade until the program has completed `runs`.
@@ -74,21 +92,25 @@ impl Record {
         Self { current, earlier, before_cold, forgiven: self.forgiven * kept, runs, ..self }
     }
 
-    /// Adds a run. `size` is that of its batch's jobs. A fast warm run takes the place of the cold ones before it.
-    pub fn add(&mut self, run: &PaidRun, size: Usage, is_cold: bool) {
+    /// Adds a run. `size` is that of its batch's jobs, and `first_end` that of an earlier run with its setup. A fast
+    /// warm run takes the place of the cold ones before it.
+    pub fn add(&mut self, run: &PaidRun, size: Usage, first_end: Option<Timestamp>, has_strangers: bool) {
         if self.batch != run.like.batch {
             (self.batch, self.earlier, self.current) = (run.like.batch, self.totals(), Parts::default());
         }
         (self.size, self.at) = (size, run.ended);
         let (used, time) = (run.used.zip(NOISE, |used, noise| used + noise), self.totals().ms);
-        if is_cold {
+        if first_end.is_none_or(|end| run.began < end) {
             self.before_cold.get_or_insert(time);
+            self.cold_starts = self.cold_starts.saturating_add(first_end.is_none().into());
         } else if let Some(before) = self.before_cold.take() {
+            self.cold_starts = 0;
             let cold = Sum { used: time.used - before.used, done: time.done - before.done };
             if run.is_completed && cold.used > 2.0 * cold.done * used.ms / size.ms {
                 (self.earlier.ms, self.current.ms, self.forgiven) = (before, Sum::default(), self.forgiven + cold.used);
             }
         }
+        let used = if has_strangers { used } else { self.current.zip(used, Sum::limit) };
         let done = f64::from(run.is_completed);
         self.prices = self.prices.zip(run.prices, |mean, price| mean + (price - mean) * done / 4.0);
         self.current = self.current.zip(used, |sum, used| Sum { used: sum.used + used, done: sum.done + done });

@@ -51,7 +51,7 @@ impl History {
     }
 
     fn factors(&self, like: Likeness, worker: u64) -> Factors {
-        self.usages.factors(like, &worker_with(worker)).at_prices(Parts::all(self.price.into()))
+        self.usages.factors(like, &worker_with(worker), Timestamp(0)).at_prices(Parts::all(self.price.into()))
     }
 
     fn time(&self, worker: u64) -> f64 {
@@ -126,6 +126,14 @@ fn a_cold_start_stops_counting_after_a_warm_run_once_for_each_kept_process() {
 }
 
 #[test]
+fn nothing_is_hoped_of_a_process_that_has_ended_or_after_two_cold_starts_in_a_row() {
+    let mut history = History::of([(1, 500), (1, 500), (4, 15_000)]);
+    assert!(!history.usages.factors(FIRST, &worker_with(4), Timestamp(history.now + 1)).is_cold);
+    history.add(WITH_PROCESS, 4, 15_000);
+    assert!(history.factors(FIRST, 4).hoped.ms > 5.0);
+}
+
+#[test]
 fn a_cold_start_in_a_new_process_clears_no_earlier_runs() {
     let mut history = History::of([(1, 1_000), (1, 1_000), (4, 25_000), (4, 25_000)]);
     [(1, 1_000), (1, 1_000), (4, 9_000), (4, 1_000)].into_iter().for_each(|it| history.add(WITH_PROCESS, it.0, it.1));
@@ -147,7 +155,7 @@ fn after_three_slow_strangers_a_new_key_is_expected_to_be_slow() {
     assert_eq!([after(&[4, 4, 4, 5]).time(9), after(&[4, 5, 6]).time(9)], [1.0, 17.0]);
     let history = after(&[4, 5, 6]);
     let proven = Worker { completed: 1, ..worker_with(9) };
-    assert_eq!(history.usages.factors(FIRST, &proven).expected.ms, PROVEN_KEY_MAX);
+    assert_eq!(history.usages.factors(FIRST, &proven, Timestamp(0)).expected.ms, PROVEN_KEY_MAX);
 }
 
 #[test]

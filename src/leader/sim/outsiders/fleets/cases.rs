@@ -91,6 +91,20 @@ fn one_long_job_does_not_convict_a_worker() {
 }
 
 #[test]
+fn one_job_of_two_hundred_times_the_length_does_not_convict_a_trusted_worker() {
+    let all = [waves(8, 1, 100), waves(1, 1, 20_000), waves(100, 1, 100)].concat();
+    let world = World { has_estimates: false, ..world(&[USUAL, trusted(100, 500)], all) };
+    assert!(relative_bill(with_lowest_cost(world), 9, unchanged) <= 1.2);
+}
+
+#[test]
+fn a_trial_at_half_the_bill_wins_against_a_slow_worker_with_a_fixed_price() {
+    let slow = Machine { conduct: Conduct { fixed: 250, ..trusted(0, 1_500).conduct }, ..USUAL };
+    let world = World { has_estimates: false, ..world(&[slow, USUAL], waves(70, 1, 120)) };
+    assert!(relative_bill(with_lowest_cost(world), 40, unchanged) <= 1.1);
+}
+
+#[test]
 fn cheap_jobs_between_its_batches_do_not_clear_a_sleeper() {
     let cycles = [waves(1, 16, 1_000), waves(20, 1, 1_000)].concat();
     let world = world(&[with_slots(USUAL, 4), with_slots(stranger(90, 900), 16)], vec![cycles; 5].concat());
