@@ -27,7 +27,9 @@ async fn a_kept_container_serves_one_client_and_one_image_within_the_owners_limi
     jobs.assert_nothing_computes_for_free(&cluster).await;
 
     assert_eq!(jobs.output(&cluster, "head -c 5000000 /dev/zero >first; cat /version").await, "first");
-    for (line, code) in [("head -c 5000000 /dev/zero >second; sleep 600", "disk_limit"), ("exit 3", "exit_code")] {
+    let second = "head -c 5000000 /dev/zero >second; [ ! -e first ] || sleep 600; echo in a new container";
+    assert_eq!(jobs.output(&cluster, second).await, "in a new container");
+    for (line, code) in [("head -c 9000000 /dev/zero >third; sleep 600", "disk_limit"), ("exit 3", "exit_code")] {
         let job = jobs.ended(&cluster, line).await;
         assert_eq!(job["error"]["code"], code, "{job}");
         assert_eq!(jobs.earlier_jobs(&cluster).await, 0);
