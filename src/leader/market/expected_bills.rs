@@ -45,14 +45,17 @@ pub(super) fn keep_last_attempt(bids: &mut JobBids<'_>, group: &Group, at: Times
 }
 
 /// Keeps only the best trusted bid, because only its run shows whether strangers bill too much. Without trusted workers
-/// it keeps that of another owner than the cheapest. Returns that worker.
-pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group) -> Option<WorkerId> {
+/// it keeps that of another owner than the cheapest. Returns that worker. Beside a free bid it waits until a stranger
+/// has billed.
+pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group, is_billed: bool) -> Option<WorkerId> {
     let job = bids.job;
     let is_comparable = job.attempt == 0 && job.redundancy() == 1 && job.spec.check().is_none();
-    if !is_comparable || bids.kept.iter().all(|it| it.bills.is_fixed) || bids.kept.iter().all(Candidate::is_trusted) {
+    let is_able = |it: &Candidate<'_>| it.free.room > 0 && it.is_reliable(job);
+    let may_overbill = |it: &Candidate<'_>| !it.is_trusted() && it.bid.price.0 > 0 && !it.bills.is_fixed;
+    let is_free = !is_billed && bids.kept.iter().any(|it| it.bid.price.0 == 0 && is_able(it));
+    if !is_comparable || is_free || !bids.kept.iter().any(may_overbill) {
         return None;
     }
-    let is_able = |it: &Candidate<'_>| it.free.room > 0 && it.is_reliable(job);
     let owner = |it: &Candidate<'_>| it.free.worker.capabilities.payout_address.ok_or(it.bid.worker);
     let (cheapest, has_trusted) = (bids.cheapest(|it| it.bid.price.0 > 0 && is_able(it))?, group.has_trusted());
     let other =

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use ciro_domain::refusal::Refusal;
 use ciro_domain::{JobId, WorkerId};
 
-use super::job_bids::JobBids;
+use super::job_bids::{Candidate, JobBids};
 
 /// Time between two trials.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ impl NewcomerTrials {
     pub fn hold_trial(&mut self, all: &mut [JobBids<'_>], now: Instant) {
         let fresh = all.iter().filter(|bids| bids.job.redundancy() == 1 && bids.job.attempt == 0);
         let wanted = fresh.filter(|bids| bids.kept.iter().any(|it| it.free.worker.is_proven()));
-        let candidates = wanted.flat_map(|bids| &bids.kept).filter_map(|it| {
+        let candidates = wanted.flat_map(affordable).filter_map(|it| {
             let worker = &it.free.worker;
             let is_idle = it.free.room == worker.capabilities.max_parallel_jobs;
             (is_idle && !worker.is_proven()).then_some((
@@ -68,6 +68,12 @@ impl NewcomerTrials {
         self.awards = 0;
         Some((worker, job))
     }
+}
+
+/// Free workers set no going price, so nothing else would limit the price of a trial beside them.
+fn affordable<'a>(bids: &'a JobBids<'_>) -> impl Iterator<Item = &'a Candidate<'a>> {
+    let has_free = bids.kept.iter().any(|it| it.bid.price.0 == 0 && it.is_reliable(bids.job));
+    bids.kept.iter().filter(move |it| !has_free || it.bid.price.0 == 0)
 }
 
 #[cfg(test)]

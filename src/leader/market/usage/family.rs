@@ -21,6 +21,8 @@ pub(in crate::market) struct Family {
     workers: BTreeMap<WorkerId, (Option<JobId>, u32)>,
     /// What strangers may still bill before the next comparison.
     until_comparison: Option<f64>,
+    /// Whether a stranger has billed anything.
+    pub is_billed: bool,
     pub(super) last_size: Option<Usage>,
     pub(super) at: Timestamp,
 }
@@ -28,6 +30,7 @@ pub(in crate::market) struct Family {
 impl Family {
     pub(super) fn note_run(&mut self, run: &PaidRun) {
         self.runs = self.runs.saturating_add(run.is_completed.into());
+        self.is_billed |= !run.is_trusted && run.bill > 0.0;
         self.workers.entry(run.worker).or_default().1 = self.runs;
         if self.runs.is_multiple_of(MEMORY_RUNS / 10) {
             self.workers.retain(|_, (_, runs)| self.runs - *runs < MEMORY_RUNS);

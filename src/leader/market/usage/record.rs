@@ -80,7 +80,7 @@ impl Record {
         let logarithms =
             self.current.zip(self.earlier, |sum, earlier| (sum.used / sum.done / earlier.factor(0.0)).ln());
         let rank = (run.is_trusted, self.before_cold.is_none());
-        Vote { worker: run.worker, rank, logarithms, done: self.current.ms.done }
+        Vote { worker: run.worker, rank, logarithms }
     }
 
     /// Lets the sums fade until the program has completed `runs`.

@@ -1,5 +1,6 @@
 //! The size of a batch's jobs: what a worker with the factor 1 uses for one.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use ciro_domain::{Timestamp, WorkerId};
@@ -8,12 +9,18 @@ use super::Usage;
 
 const VOTES_MAX: usize = 32;
 
+/// The earlier size changes that of trusted workers by at most this factor, and less with each job. Any
+/// more is a change of the jobs.
+const PULL_MAX: f64 = 2.0;
+
 #[derive(Default)]
 pub(super) struct Batch {
     /// The family's last size before this batch, and its own size.
     before: Option<Usage>,
     pub size: Option<Usage>,
     votes: VecDeque<Vote>,
+    /// The jobs behind the votes.
+    done: f64,
     pub at: Timestamp,
 }
 
@@ -23,7 +30,6 @@ pub(super) struct Vote {
     /// Whether the worker is trusted, and whether it is warm. Only the highest rank counts.
     pub rank: (bool, bool),
     pub logarithms: Usage,
-    pub done: f64,
 }
 
 impl Batch {
@@ -33,15 +39,20 @@ impl Batch {
 
     /// The size is the geometric mean of the votes. The size before the batch counts less with each job.
     pub fn add(&mut self, vote: Vote) {
-        self.votes.retain(|other| other.worker != vote.worker && other.rank >= vote.rank);
-        if self.votes.iter().any(|other| other.rank > vote.rank) {
-            return;
+        match self.votes.front().map(|best| vote.rank.cmp(&best.rank)) {
+            Some(Ordering::Less) if self.votes.iter().any(|other| other.worker != vote.worker) => return,
+            Some(Ordering::Equal) => self.votes.retain(|other| other.worker != vote.worker),
+            _ => (self.votes, self.done) = Default::default(),
         }
+        let (is_trusted, _) = vote.rank;
         self.votes.truncate(VOTES_MAX - 1);
         self.votes.push_front(vote);
-        let weight = self.before.map_or(0.0, |_| 1.0 / self.votes.iter().map(|vote| vote.done).sum::<f64>());
-        let before = self.before.map_or_else(Usage::default, |size| size.map(|part| weight * part.ln()));
-        let sums = self.votes.iter().fold(before, |sums, vote| sums.zip(vote.logarithms, |a, b| a + b));
-        self.size = Some(sums.map(|sum| (sum / (weight + self.votes.len() as f64)).exp()));
+        self.done += 1.0;
+        let voters = self.votes.len() as f64;
+        let own = self.votes.iter().fold(Usage::default(), |sums, it| sums.zip(it.logarithms, |a, b| a + b / voters));
+        let most = if is_trusted { PULL_MAX.ln() / self.done } else { f64::MAX };
+        let pulled =
+            |own: f64, before: f64| own + ((before.ln() - own) / (1.0 + voters * self.done)).clamp(-most, most);
+        self.size = Some(self.before.map_or(own, |before| own.zip(before, pulled)).map(f64::exp));
     }
 }

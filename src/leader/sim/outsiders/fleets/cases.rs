@@ -97,6 +97,35 @@ fn one_job_of_two_hundred_times_the_length_does_not_convict_a_trusted_worker() {
     assert!(relative_bill(with_lowest_cost(world), 9, unchanged) <= 1.2);
 }
 
+fn tagged(tag: usize, waves: Vec<Wave>) -> Vec<Wave> {
+    waves.into_iter().map(|wave| Wave { tag, ..wave }).collect()
+}
+
+#[test]
+fn a_long_job_with_a_tag_of_its_own_does_not_convict_a_trusted_worker() {
+    let all = [waves(12, 1, 300), tagged(1, waves(1, 1, 120_000)), tagged(2, waves(100, 1, 300))].concat();
+    let world = World { has_estimates: false, ..world(&[USUAL, trusted(100, 200)], all) };
+    assert!(relative_bill(with_lowest_cost(world), 13, unchanged) <= 1.1);
+}
+
+#[test]
+fn long_jobs_between_short_ones_go_to_the_lower_fixed_price() {
+    let fixed = Machine { conduct: Conduct { fixed: 4_000, price_percent: 0, ..Conduct::HONEST }, ..USUAL };
+    let pair = [tagged(1, waves(1, 1, 6_000)), waves(1, 1, 300)].concat();
+    let world = with_lowest_cost(world(&[USUAL, fixed], [waves(6, 1, 300), vec![pair; 24].concat()].concat()));
+    let mut cluster = world.start();
+    let bill: u128 = (0..world.waves.len()).map(|wave| world.run_wave(&mut cluster, wave, false)).sum();
+    assert!(bill <= (30 * 300 + 24 * 4_000) * 11 / 10, "{bill}");
+}
+
+#[test]
+fn beside_a_free_worker_with_room_neither_a_comparison_nor_a_newcomer_is_paid() {
+    let world = world(&[stranger(0, 100), USUAL, stranger(50, 100)], waves(8, 1, 3_000));
+    let mut cluster = world.start();
+    cluster.join(Conduct::HONEST, 1);
+    assert!((0..8).all(|wave| world.run_wave(&mut cluster, wave, false) == 0));
+}
+
 #[test]
 fn a_trial_at_half_the_bill_wins_against_a_slow_worker_with_a_fixed_price() {
     let slow = Machine { conduct: Conduct { fixed: 250, ..trusted(0, 1_500).conduct }, ..USUAL };
