@@ -93,13 +93,12 @@ pub(super) struct Factors {
 impl Factors {
     pub const USUAL: Self = Self { expected: Parts::all(1.0), hoped: Parts::all(1.0), is_cold: false, prices: None };
 
-    /// A factor below 1 rises with the price, so junk at a low price buys no high one.
+    /// An expected factor below 1 rises with the price, so junk at a low price buys only a trial at a high one.
     pub fn at_prices(self, prices: Usage) -> Self {
         let Some(shown) = self.prices else { return self };
         let rises = prices.zip(shown, |now, then| now / then / RISE);
-        let raised =
-            |factors: Usage| factors.zip(rises, |it, rise| if rise > 1.0 { it.max((it * rise).min(1.0)) } else { it });
-        Self { expected: raised(self.expected), hoped: raised(self.hoped), ..self }
+        let raise = |factor: f64, rise: f64| if rise > 1.0 { factor.max((factor * rise).min(1.0)) } else { factor };
+        Self { expected: self.expected.zip(rises, raise), ..self }
     }
 }
 

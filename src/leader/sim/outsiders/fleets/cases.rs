@@ -155,6 +155,15 @@ fn instant_junk_does_not_buy_eleven_times_the_price() {
 }
 
 #[test]
+fn a_fast_stranger_that_doubles_its_price_keeps_winning_while_its_bill_is_the_lowest() {
+    let world = world(&[USUAL, stranger(320, 20)], waves(32, 1, 1_500));
+    let bill = relative_bill(with_lowest_cost(world), 12, |_, cluster, wave| {
+        cluster.change(1, stranger(if wave < 12 { 150 } else { 320 }, 20).conduct);
+    });
+    assert!(bill <= 1.1);
+}
+
+#[test]
 fn a_cheap_newcomer_wins_after_two_bad_keys() {
     let (bad, good, absent) = (stranger(1, 100_000), stranger(50, 100), stranger(1_000_000, 100));
     let world = World { has_estimates: false, ..world(&[USUAL, bad, bad, good], waves(220, 1, 2_000)) };
