@@ -88,7 +88,7 @@ HARMLESS = [
     "r.append(os.path.exists('nowhere.txt'))",
     "r.append(glob.glob('*.nothing'))",
     "r.append(Path('sent/a.txt').read_text())",
-    "r.append(sorted(glob.glob('sent/*')) + sorted(glob.glob('se*')))",
+    "r.append(sorted(glob.glob('sent/*')) + sorted(glob.glob('sen*')))",
     "r.append([str(it) for it in Path().rglob('nothing')])",
     "r.append(os.makedirs('made/below', exist_ok=True))",
     "r.append(os.path.exists('made') or os.mkdir('made') or True)",
