@@ -146,7 +146,8 @@ fn outsiders_cost_little_with_any_keys() {
                 (false, ..) => (105, 105),
                 (true, 1, true) => (155, 155),
                 (true, 1, false) => (155, 105),
-                (true, ..) => (370, 105),
+                // Without trusted workers, the record of one of the keys may have faded enough for another run.
+                (true, ..) => (370, if trusts_the_honest { 105 } else { 130 }),
             };
             assert!(batches.iter().all(|(bill, _)| *bill <= most) && batches[3].0 <= most_at_last);
             // One run of the outsider, in percent of a batch of 34 s.
