@@ -90,11 +90,11 @@ struct PlaceBody {
     #[serde(flatten)]
     #[schema(inline)]
     terms: TermsBody,
-    /// What the leader expected the bid to come to.
+    /// The bill that the leader expected from the bid.
     expected_bill: String,
     /// The bill that counted. It is lower if the leader hoped that the worker is faster than it has shown.
     scored_bill: String,
-    /// That bill in millionths of a unit.
+    /// The scored bill in millionths of a unit.
     scored_millionths: String,
     /// In millionths, lower is better.
     rank_cost: u32,

@@ -59,7 +59,7 @@ pub struct Bid {
     pub load_permille: u32,
     /// Round trip from the leader to the worker, as measured by the leader.
     pub rtt_us: Option<u32>,
-    /// What the leader expects it to come to.
+    /// The bills that the leader expects from the bid.
     pub bills: Bills,
 }
 

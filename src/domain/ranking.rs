@@ -21,7 +21,7 @@ pub const MILLIONTHS: u128 = 1_000_000;
 
 const FRACTION_BITS: u32 = 16;
 
-/// What a bid is expected to come to, in [`MILLIONTHS`]. Both are 0 if it is free, or if the leader compares no bills.
+/// The bills expected from a bid, in [`MILLIONTHS`]. Both are 0 if it is free, or if the leader compares no bills.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bills {
     pub expected: u128,
@@ -29,7 +29,7 @@ pub struct Bills {
     pub scored: u128,
 }
 
-/// What the bills for a job are relative to.
+/// The base of the price parts of all bids for a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BillScale {
     /// The lowest scored bill above 0.

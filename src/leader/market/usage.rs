@@ -59,7 +59,7 @@ pub(super) struct PaidRun {
     pub like: Likeness,
     pub worker: WorkerId,
     pub is_trusted: bool,
-    /// What its bid asked for a unit of each part.
+    /// The bid's price for a unit of each part.
     pub prices: Usage,
     pub used: Usage,
     pub bill: f64,
