@@ -17,6 +17,7 @@ from .._map import ids_of_map
 from .._results import AsyncResult
 from .._tasks import in_order
 from .._transport import log
+from .on_worker._ciro import failure_log
 from .options import FunctionOptions, is_compared
 from .results import answers
 from .results.advice import advice_on
@@ -222,14 +223,17 @@ class AsyncCalls(Generic[R]):
             await self._print(job, job.logs(follow=True))
 
     async def _print(self, job: AsyncJob, lines: AsyncGenerator[str, None]) -> None:
-        """Skips the lines that an earlier wait has shown."""
+        """Skips the lines that an earlier wait has shown, and the tracebacks that the results have too."""
         shown, number = self._printed.setdefault(job.id, 0), 0
         with contextlib.suppress(CiroError):
             async with contextlib.aclosing(lines):
                 async for line in lines:
                     if (number := number + 1) > shown:
                         self._printed[job.id] = number
-                        _show(printable(line))
+                        # The last print may lack its line end.
+                        printed, prefix, _ = line.partition(failure_log.PREFIX)
+                        if printed or not prefix:
+                            _show(printable(printed))
 
     async def _explain_wait(self) -> None:
         """Tells each reason once. It asks the first and the last unfinished job, and the others in turn."""

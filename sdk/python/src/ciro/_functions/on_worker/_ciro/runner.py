@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 
-from . import left_files, loading
+from . import failure_log, left_files, loading
 from .encoding import Encoder
 from .failures import Describer
 from .journal import BYTES, FILES, RESULTS, Journal
@@ -43,6 +43,7 @@ def main(files: str, outputs: str) -> None:
     else:
         run_in_child(functools.partial(Forked, run), len(calls), settings, journal)
     results = journal.results()
+    failure_log.write(results)
     journal.deliver(outputs, results, written_files(settings, journal))
     if settings["saves"] and results[0].startswith(b'{"error"'):
         open(f"{outputs}/{ASKS_TO_SAVE}", "w").close()
@@ -86,11 +87,13 @@ def serve_jobs(files: str, outputs: str) -> None:
         journal.clear()
         order = job.variables, settings, calls, left_files.versions()
         run_in_child(functools.partial(start, order), len(calls), settings, journal)
+        results = journal.results()
+        failure_log.write(results)
         if settings["writes"] or os.listdir(outputs):
             children.end()
             journal.deliver(outputs, journal.results(), written_files(settings, journal))
             return
-        worker.answer(job, {BYTES: journal.bytes, **journal.texts(journal.results(), written_files(settings, journal))})
+        worker.answer(job, {BYTES: journal.bytes, **journal.texts(results, written_files(settings, journal))})
     children.end()
 
 

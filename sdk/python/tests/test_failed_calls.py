@@ -1,0 +1,67 @@
+"""A failed call is in its job's log, where people without Python find it."""
+
+import os
+import time
+
+import pytest
+from conftest import running
+
+from ciro import RemoteError
+
+
+@pytest.fixture(scope="module")
+def devnet(tmp_path_factory):
+    with running(tmp_path_factory.mktemp("failed"), 1) as devnet:
+        devnet.administer("worker", "admission", "closed")
+        yield devnet
+
+
+@pytest.mark.parametrize("keep_warm", [0, 30])
+def test_the_log_has_the_traceback_without_secrets_and_python_does_not_print_it(ciro, cli, capsys, keep_warm):
+    def parse(row):
+        print("reading", row, end="", flush=True)
+        if row == "bad":
+            raise ValueError(f"bad row\rfor {os.environ['PASSWORD']}")
+
+    function = ciro.function(parse, secrets={"PASSWORD": "hunter2"}, keep_warm=keep_warm)
+    failed = function.submit("bad")
+    with pytest.raises(ValueError, match="bad row"):
+        failed.result()
+    good = function.submit("good")
+    good.result()
+
+    assert capsys.readouterr().out == "reading bad\nreading good\n"
+    log = cli("job", "logs", failed.job.id).stdout
+    assert "Traceback" in log and "in parse" in log and "ValueError: bad row" in log
+    assert "[secret]" in log and "hunter2" not in log
+    assert list(good.job.logs()) == ["reading good"]
+
+
+@pytest.mark.parametrize("keep_warm", [0, 30])
+def test_the_log_names_a_call_that_has_crashed_and_those_that_were_too_late(ciro, keep_warm):
+    def work(step):
+        if step == "crash":
+            os._exit(7)
+        time.sleep(600 * (step == "sleep"))
+
+    calls = ciro.function(work, timeout_secs=8, keep_warm=keep_warm).map(["fine", "crash", "sleep", "fine"], batch=4)
+    calls.jobs.wait()
+
+    assert [line.removeprefix("[failed call] ") for line in calls.jobs[0].logs()] == [
+        "Call 2 of 4 in this job has failed:",
+        "the process of this call has ended with exit code 7",
+        "Call 3 of 4 in this job has failed, and 1 more in the same way:",
+        "the job's time was over after 2 of its 4 calls",
+    ]
+
+
+def test_thousands_of_failures_leave_a_short_log_and_a_whole_result(ciro):
+    def refuse(number):
+        raise ValueError(number, "long" * 5000 * (number == 0))
+
+    calls = ciro.function(refuse).map(range(3000), batch=3000)
+    errors = list(calls.results(return_exceptions=True))
+
+    assert [error.args[0] for error in errors if isinstance(error, RemoteError)] == list(range(3000))
+    log = "\n".join(calls.jobs[0].logs())
+    assert log.count("Traceback") == 10 and "leaves out 2990 more" in log and len(log) < 12_000
