@@ -20,8 +20,10 @@ from typing_extensions import Self, Unpack
 from ._balance import Balance
 from ._client import AsyncClient, naming_the_job
 from ._errors import CiroError, JobFailed
+from ._functions.calls import notice_for
 from ._functions.function import P, R
 from ._functions.options import FunctionOptions
+from ._interrupts import each, inside_a_wait, waiting
 from ._jobs import AsyncJob, AsyncJobs, JobList
 from ._login import invitation_in
 from ._map import groups
@@ -60,7 +62,9 @@ class _Loop:
         except Exception:
             coroutine.close()
             raise
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        # The task gets a copy of this context.
+        with inside_a_wait():
+            return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
     def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         future = self.start(coroutine)
@@ -128,6 +132,10 @@ class Client:
         """A job that was submitted before, by any program."""
         return Job(self, self._twin.job(job_id))
 
+    def jobs(self, key: str, /) -> "Jobs":
+        """The jobs of the map with this key, also of a function's map or call. It does not wait for them."""
+        return Jobs(self, self._loop.run(self._twin.jobs(key)))
+
     def balance(self, client: str | None = None) -> Balance:
         """What a client has for its prepaid jobs; by default the client of the token."""
         return self._loop.run(self._twin.balance(client))
@@ -162,7 +170,9 @@ class Client:
         """Waits for the calls of a function by their key or their jobs. See `AsyncClient.calls`."""
         from ._functions.blocking import Calls
 
-        return Calls(self, self._loop.run(self._twin.calls(wanted, **options)))
+        notice = notice_for(wanted, options)
+        with waiting(lambda: notice):
+            return Calls(self, self._loop.run(self._twin._calls(wanted, options, notice)))
 
     def run(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Result":
         """Submits a job and waits for its result."""
@@ -191,10 +201,11 @@ class Client:
             # The iterable runs in the caller's thread, where it may use this client.
             for group in groups(inputs):
                 self._loop.run(mapper.add(group))
-            return Jobs(self, AsyncJobs(self._loop.run(mapper.finish()), type, progress))
+            return Jobs(self, AsyncJobs(self._loop.run(mapper.finish()), type, progress, mapper.key))
         except BaseException as error:
-            self._loop.run(mapper.abort(error))
-            raise
+            with waiting():
+                self._loop.run(mapper.abort(error))
+                raise
 
 
 @functools.cache
@@ -244,11 +255,13 @@ class Job(JobId):
 
     def wait(self, timeout: float | None = None) -> str:
         """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds."""
-        return self._client._loop.run(self._twin.wait(timeout))
+        with waiting(self._twin._notice):
+            return self._client._loop.run(self._twin.wait(timeout))
 
     def result(self, timeout: float | None = None) -> "Result":
         """Waits as `wait` does. Raises JobFailed unless the job has completed."""
-        return Result(self._client, self._client._loop.run(self._twin.result(timeout)))
+        with waiting(self._twin._notice):
+            return Result(self._client, self._client._loop.run(self._twin.result(timeout)))
 
     def saved(self, directory: str | os.PathLike[str], *, given_up: bool = False) -> Path:
         """Unpacks the newest checkpoint, also while the job runs. `directory` must be empty or not exist.
@@ -259,7 +272,8 @@ class Job(JobId):
 
     def logs(self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None) -> Iterator[str]:
         """The lines that the job has printed, without their ends. With `follow`, until the job has ended."""
-        yield from self._client._loop.iterate(self._twin.logs(follow=follow, stream=stream))
+        lines = self._client._loop.iterate(self._twin.logs(follow=follow, stream=stream))
+        yield from each(lines, self._twin._notice, lambda: False) if follow else lines
 
 
 class Jobs(JobList[Job]):
@@ -278,22 +292,26 @@ class Jobs(JobList[Job]):
     def results(self, *, return_exceptions: bool) -> Iterator["Result | JobFailed"]: ...
     def results(self, *, return_exceptions: bool = False) -> Iterator["Result | JobFailed"]:
         """The results in the order of the inputs. See `AsyncJobs.results`."""
-        for portion in self._client._loop.iterate(self._twin._portions(return_exceptions)):
+        for portion in self._each(self._twin._portions(return_exceptions)):
             for result in portion:
                 yield result if isinstance(result, JobFailed) else Result(self._client, result)
 
     def as_completed(self) -> Iterator[Job]:
         """The jobs as they end, however they end."""
         by_id = {job.id: job for job in self}
-        yield from (by_id[job.id] for job in self._client._loop.iterate(self._twin.as_completed()))
+        yield from (by_id[job.id] for job in self._each(self._twin._as_completed()))
 
     def wait(self) -> None:
         """Waits until all have ended."""
-        self._client._loop.run(self._twin.wait())
+        with waiting(self._twin._notice):
+            self._client._loop.run(self._twin.wait())
 
     def cancel(self) -> None:
         """Cancels those that have not ended."""
         self._client._loop.run(self._twin.cancel())
+
+    def _each(self, items: AsyncGenerator[T, None]) -> Iterator[T]:
+        return each(self._client._loop.iterate(items), self._twin._notice, self._twin._has_unfinished)
 
 
 class Result(ResultFields):

@@ -13,16 +13,18 @@ from typing_extensions import Self, Unpack
 from ._balance import Balance, read_balance
 from ._ends import Ends
 from ._errors import CiroError, JobFailed, Unreachable
-from ._functions.calls import AsyncCalls, fetched
+from ._functions.calls import AsyncCalls, notice_for
+from ._functions.fetched import fetched
 from ._functions.function import AsyncFunction, P, R
 from ._functions.launcher import Launcher
 from ._functions.options import FunctionOptions
+from ._interrupts import Notice, name_submitted, waiting
 from ._jobs import AsyncJob, AsyncJobs
-from ._map import Mapper, groups, ids_of_map, name_jobs
+from ._map import Mapper, groups, ids_of_map
 from ._results import AsyncResult
 from ._settings import find_nodes
 from ._statement import Statement, read_statement
-from ._submission import Input, JobId, JobOptions, common_fields, job_ids, submission
+from ._submission import Input, JobId, JobOptions, common_fields, submission
 from ._transport import Transport
 from ._uploads import Uploads
 
@@ -59,6 +61,12 @@ class AsyncClient:
         """A job that was submitted before, by any program."""
         return AsyncJob(self._transport, self._ends, job_id)
 
+    async def jobs(self, key: str, /) -> AsyncJobs:
+        """The jobs of the map with this key, also of a function's map or call. It does not wait for them."""
+        if not (ids := await ids_of_map(self._transport, key)):
+            raise CiroError("unknown_key", f"the cluster has no map of this client with the key {key!r}")
+        return AsyncJobs([self.job(job_id) for job_id in ids], "jobs", None, key)
+
     async def balance(self, client: str | None = None) -> Balance:
         """What a client has for its prepaid jobs; by default the client of the token."""
         return await read_balance(self._transport, client)
@@ -81,13 +89,23 @@ class AsyncClient:
     ) -> AsyncCalls[Any]:
         """Waits for the calls of a function by their key or their jobs, and returns them without the function.
 
+        With a key, a call that `repeat_failed` has run again has its last result.
         Of the options, `max_result_bytes`, `pickle_results` and `prints` count. Dataclasses come as dicts.
         """
-        ids = await ids_of_map(self._transport, wanted) if isinstance(wanted, str) else job_ids("calls", wanted)
-        if not ids:
+        notice = notice_for(wanted, options)
+        with waiting(lambda: notice):
+            return await self._calls(wanted, options, notice)
+
+    async def _calls(
+        self, wanted: str | JobId | Sequence[JobId], options: FunctionOptions, notice: Notice
+    ) -> AsyncCalls[Any]:
+        """Gives the notice the ids of a key."""
+        if isinstance(wanted, str):
+            notice.ids = await ids_of_map(self._transport, wanted)
+        if not notice.ids:
             raise CiroError("unknown_key", f"the cluster has no calls of this client with the key {wanted!r}")
-        jobs = AsyncJobs([self.job(job_id) for job_id in ids], "calls", None)
-        return await fetched(jobs, wanted if isinstance(wanted, str) else "", options)
+        jobs = AsyncJobs([self.job(job_id) for job_id in notice.ids], "calls", None, notice.key)
+        return await fetched(jobs, notice.key, options)
 
     async def run(
         self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]
@@ -125,10 +143,11 @@ class AsyncClient:
         try:
             for group in groups(inputs):
                 await mapper.add(group)
-            return AsyncJobs(await mapper.finish(), type, progress)
+            return AsyncJobs(await mapper.finish(), type, progress, mapper.key)
         except BaseException as error:
-            await mapper.abort(error)
-            raise
+            with waiting():
+                await mapper.abort(error)
+                raise
 
     async def _mapper(self, type: str, key: str | None, options: JobOptions) -> Mapper:
         common = await common_fields(type, options, self._uploads, self._transport)
@@ -146,10 +165,12 @@ class AsyncClient:
 def naming_the_job(key: str | None) -> Iterator[tuple[str, list[str]]]:
     """Yields the key of a submission, and a list for its job's id. An error gets both if the job may continue."""
     key, accepted = key or uuid.uuid4().hex, list[str]()
-    try:
-        yield key, accepted
-    except BaseException as error:
-        may_exist = accepted or isinstance(error, Unreachable) or not isinstance(error, Exception)
-        if may_exist and not isinstance(error, JobFailed):
-            name_jobs(error, accepted, key)
-        raise
+    with waiting():
+        try:
+            yield key, accepted
+        except BaseException as error:
+            may_exist = accepted or isinstance(error, Unreachable) or not isinstance(error, Exception)
+            if may_exist and not isinstance(error, JobFailed):
+                job = f"client.job({accepted[0]!r})" if accepted else f"client.submit(…, key={key!r})"
+                name_submitted(error, accepted, key, f"the same call with key={key!r}", f"{job}.cancel()")
+            raise

@@ -13,6 +13,7 @@ from typing import Any, Literal, NoReturn, TypeVar, overload
 from . import _logs
 from ._ends import End, Ends
 from ._errors import ApiError, CiroError, JobFailed
+from ._interrupts import Notice, cancel_by_key, each_async, waiting
 from ._progress import tqdm
 from ._results import AsyncResult, Download, warn_of_unused_time
 from ._submission import JobId, with_checkpoint
@@ -35,6 +36,8 @@ class AsyncJob(JobId):
     def __init__(self, transport: Transport, ends: Ends, job_id: str, end: "asyncio.Future[End] | None" = None) -> None:
         self.id = str(uuid.UUID(job_id))
         self._transport, self._ends, self._end = transport, ends, end
+        # The job of a map has the map's notice.
+        self._known_notice: Notice | None = None
 
     async def info(self) -> dict[str, Any]:
         """All fields of the job, as in `GET /jobs/{id}`."""
@@ -58,10 +61,15 @@ class AsyncJob(JobId):
 
     async def wait(self, timeout: float | None = None) -> str:
         """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds."""
-        return (await self._wait(timeout)).state
+        with waiting(self._notice):
+            return (await self._wait(timeout)).state
 
     async def result(self, timeout: float | None = None) -> AsyncResult:
         """Waits as `wait` does. Raises JobFailed unless the job has completed."""
+        with waiting(self._notice):
+            return await self._result(timeout)
+
+    async def _result(self, timeout: float | None) -> AsyncResult:
         while True:
             end = await self._wait(timeout)
             query = {"min_index": end.log_index}
@@ -97,7 +105,18 @@ class AsyncJob(JobId):
         self, *, follow: bool = False, stream: Literal["stdout", "stderr"] | None = None
     ) -> AsyncGenerator[str, None]:
         """The lines that the job has printed, without their ends. With `follow`, until the job has ended."""
-        return _logs.lines(self._transport, self.id, stream, follow)
+        lines = _logs.lines(self._transport, self.id, stream, follow)
+        return each_async(lines, self._notice, lambda: False) if follow else lines
+
+    def _notice(self) -> Notice:
+        if not self._known_notice:
+            job = f"client.job({self.id!r})"
+            self._known_notice = Notice([self.id], "", f"{job}.result()", f"{job}.cancel()")
+        return self._known_notice
+
+    def _has_ended(self) -> bool:
+        """As far as this client knows."""
+        return self._end is not None and self._end.done()
 
     async def _wait(self, timeout: float | None) -> End:
         late = TimeoutError(f"job {self.id} has not ended within {timeout} s; it continues")
@@ -185,10 +204,27 @@ class JobList(Sequence[J]):
 
 
 class AsyncJobs(JobList[AsyncJob]):
-    def __init__(self, jobs: list[AsyncJob], label: str, progress: bool | None) -> None:
+    def __init__(self, jobs: list[AsyncJob], label: str, progress: bool | None, key: str = "") -> None:
         super().__init__(jobs)
+        ids = [job.id for job in jobs]
+        if key:
+            self._use(Notice(ids, key, f"list(client.jobs({key!r}).results())", cancel_by_key(key)))
+        else:
+            found = f"for it in {ids!r}]"
+            self._use(Notice(ids, key, f"[client.job(it).result() {found}", f"[client.job(it).cancel() {found}"))
         self._label, self._progress = label, progress
         self._risk = TimeoutRisk()
+
+    def _use(self, notice: Notice) -> None:
+        self._known_notice = notice
+        for job in self._jobs:
+            job._known_notice = notice
+
+    def _notice(self) -> Notice:
+        return self._known_notice
+
+    def _has_unfinished(self) -> bool:
+        return not all(map(AsyncJob._has_ended, self._jobs))
 
     @overload
     def results(self) -> AsyncGenerator[AsyncResult, None]: ...
@@ -199,7 +235,8 @@ class AsyncJobs(JobList[AsyncJob]):
 
         A job that did not complete raises JobFailed. With `return_exceptions`, that is yielded in its place.
         """
-        async with contextlib.aclosing(self._portions(return_exceptions)) as portions:
+        portions = each_async(self._portions(return_exceptions), self._notice, self._has_unfinished)
+        async with contextlib.aclosing(portions):
             async for portion in portions:
                 for result in portion:
                     yield result
@@ -238,8 +275,11 @@ class AsyncJobs(JobList[AsyncJob]):
         if done == len(self._jobs):
             self._risk.warn(done)
 
-    async def as_completed(self) -> AsyncGenerator[AsyncJob, None]:
+    def as_completed(self) -> AsyncGenerator[AsyncJob, None]:
         """The jobs as they end, however they end."""
+        return each_async(self._as_completed(), self._notice, self._has_unfinished)
+
+    async def _as_completed(self) -> AsyncGenerator[AsyncJob, None]:
         ended: asyncio.Queue[tuple[AsyncJob, asyncio.Future[End]]] = asyncio.Queue()
 
         async def watch(job: AsyncJob) -> None:
@@ -256,10 +296,11 @@ class AsyncJobs(JobList[AsyncJob]):
 
     async def wait(self) -> None:
         """Waits until all have ended."""
-        async for _ in self.as_completed():
-            pass
-        if completed := max(filter(AsyncJob._completed_at, self._jobs), key=AsyncJob._completed_at, default=None):
-            await completed._check_bill()
+        with waiting(self._notice):
+            async for _ in self._as_completed():
+                pass
+            if completed := max(filter(AsyncJob._completed_at, self._jobs), key=AsyncJob._completed_at, default=None):
+                await completed._check_bill()
 
     async def cancel(self) -> None:
         """Cancels those that have not ended."""

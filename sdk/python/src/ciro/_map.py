@@ -17,6 +17,7 @@ from typing import Any
 
 from ._ends import Ends
 from ._errors import ApiError, SubmissionRefused
+from ._interrupts import cancel_by_key, name_submitted
 from ._jobs import AsyncJob
 from ._submission import Input, submission
 from ._tasks import in_order
@@ -55,26 +56,12 @@ def groups(inputs: Iterable[Input]) -> Iterator[list[Input]]:
     yield group
 
 
-def name_jobs(error: BaseException, accepted: list[str], key: str) -> None:
-    """Adds the jobs that continue to an exception of any type, and says how to get them again."""
-    vars(error).update(accepted=accepted, key=key)
-    jobs = f"{len(accepted)} jobs were" if accepted else "a job may have been"
-    if len(accepted) == 1:
-        jobs = f"job {accepted[0]} was"
-    note = f"{jobs} accepted, and not cancelled: the same call with key={key!r} continues"
-    if isinstance(error, Exception) and hasattr(error, "add_note"):
-        error.add_note(note)
-    elif accepted or not isinstance(error, Exception):
-        # The traceback of an interruption is often not shown.
-        log.warning("%s", note)
-
-
 class Mapper:
     def __init__(
         self, transport: Transport, ends: Ends, uploads: Uploads, common: dict[str, Any], key: str | None
     ) -> None:
         self._transport, self._ends, self._uploads, self._common = transport, ends, uploads, common
-        self._key = key or uuid.uuid4().hex
+        self.key = key or uuid.uuid4().hex
         # By the position of their inputs.
         self._jobs: dict[int, AsyncJob] = {}
         self._batch, self._batch_bytes = list[bytes](), 0
@@ -98,10 +85,13 @@ class Mapper:
         await self._flush()
         return self._accepted()
 
-    async def abort(self, error: BaseException) -> None:
-        """Names the jobs that exist in `error`, including those of a request that is under way."""
+    async def abort(self, error: BaseException, again: str = "") -> None:
+        """Names the jobs that exist in `error`, including those of a request that is under way.
+
+        `again` is the call that continues the map, unless that is the same one with `key=`.
+        """
         if self._request is None:
-            vars(error).update(accepted=[], key=self._key)
+            vars(error).update(accepted=[], key=self.key)
             return
         try:
             await asyncio.wait_for(asyncio.gather(self._request, return_exceptions=True), _LAST_ANSWER_SECS)
@@ -109,9 +99,10 @@ class Mapper:
             log.warning("the last batch was not answered, so its jobs may exist too")
         if isinstance(error, ApiError) and error.status < 500 and (not self._jobs or error.code == CONFLICT):
             # A repeat would be refused too.
-            vars(error).update(accepted=[job.id for job in self._accepted()], key=self._key)
+            vars(error).update(accepted=[job.id for job in self._accepted()], key=self.key)
             return
-        name_jobs(error, [job.id for job in self._accepted()], self._key)
+        again = again or f"the same call with key={self.key!r}"
+        name_submitted(error, [job.id for job in self._accepted()], self.key, again, cancel_by_key(self.key))
 
     def _accepted(self) -> list[AsyncJob]:
         return [self._jobs[position] for position in sorted(self._jobs)]
@@ -133,7 +124,7 @@ class Mapper:
         return []
 
     def _key_at(self, position: int) -> str:
-        return _key_at(self._key, position)
+        return _key_at(self.key, position)
 
     async def _submit(self, lines: list[bytes], start: int, first: int) -> None:
         """Submits the lines from `first` on of the batch at `start`, in halves if they are too many for a proxy."""

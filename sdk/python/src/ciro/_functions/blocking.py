@@ -1,12 +1,15 @@
 """The blocking twins of functions and calls."""
 
-from collections.abc import Callable, Iterable, Iterator
+import asyncio
+import threading
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Generic, overload
 
 from .._blocking import Client, Job, Jobs
 from .._errors import CiroError
-from .calls import AsyncCall, AsyncCalls, Table
-from .function import P, R, Wrapper, arguments_of, naming_the_call
+from .._interrupts import each, waiting
+from .calls import AsyncCall, AsyncCalls, Group, Table
+from .function import P, R, Wrapper, arguments_of
 from .options import FunctionOptions
 
 
@@ -19,7 +22,8 @@ class Call(Generic[R]):
     def result(self, timeout: float | None = None) -> R:
         """Raises the function's exception, or JobFailed. After TimeoutError the call continues."""
         try:
-            return self._loop.run(self._twin.result(timeout))
+            with waiting(self._twin._calls._notice):
+                return self._loop.run(self._twin.result(timeout))
         except CiroError as error:
             # The frames of the event loop would hide the remote ones.
             raise error.with_traceback(None) from None
@@ -47,7 +51,7 @@ class Calls(Generic[R]):
     def results(self, *, return_exceptions: bool) -> Iterator[R | CiroError]: ...
     def results(self, *, return_exceptions: bool = False) -> Iterator[R | CiroError]:
         """The results in the order of the calls. A failure is raised, or with `return_exceptions` yielded."""
-        for group in self._loop.iterate(self._twin._groups(ordered=True)):
+        for group in self._each_group(ordered=True):
             yield from group.values(return_exceptions)
 
     @overload
@@ -56,20 +60,26 @@ class Calls(Generic[R]):
     def as_completed(self, *, return_exceptions: bool) -> Iterator[tuple[int, R | CiroError]]: ...
     def as_completed(self, *, return_exceptions: bool = False) -> Iterator[tuple[int, R | CiroError]]:
         """The position and the result of each call, as they finish."""
-        for group in self._loop.iterate(self._twin._groups(ordered=False)):
+        for group in self._each_group(ordered=False):
             yield from enumerate(group.values(return_exceptions), group.first)
 
     def repeat_failed(self, *, return_exceptions: bool = False) -> list[Any]:
         """Runs the failed and cancelled calls once more, and returns all results. See `AsyncCalls.repeat_failed`."""
-        return self._loop.run(self._twin.repeat_failed(return_exceptions=return_exceptions))
+        with waiting(self._twin._notice):
+            return self._loop.run(self._twin.repeat_failed(return_exceptions=return_exceptions))
 
     def table(self) -> Table:
         """A row for each call. The calls of one job share its seconds and its price evenly."""
-        return self._loop.run(self._twin.table())
+        with waiting(self._twin._notice):
+            return self._loop.run(self._twin.table())
 
     def cancel(self) -> None:
         """Cancels the calls that have not ended."""
         self.jobs.cancel()
+
+    def _each_group(self, ordered: bool) -> Iterator[Group]:
+        twin = self._twin
+        return each(self._loop.iterate(twin._groups(ordered)), twin._notice, twin.jobs._has_unfinished)
 
 
 class Function(Wrapper[P, R]):
@@ -81,13 +91,11 @@ class Function(Wrapper[P, R]):
 
     def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function on a worker, shows what it prints, and returns its result or raises its exception."""
-        call = self.submit(*args, **kwargs)
-        with naming_the_call(call.job.id, call.key):
-            return call.result()
+        return self.submit(*args, **kwargs).result()
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Returns when the cluster has the call on disk."""
-        return Call(self._client, AsyncCall(self._client._loop.run(self._start([(args, kwargs)]))))
+        return Call(self._client, AsyncCall(self._run(self._start([(args, kwargs)]))))
 
     def map(
         self,
@@ -99,6 +107,38 @@ class Function(Wrapper[P, R]):
         progress: bool | None = None,
     ) -> Calls[R]:
         """Submits a call for each item. See `AsyncFunction.map`."""
-        return Calls(
-            self._client, self._client._loop.run(self._start(arguments_of(items), key, batch, budget, progress))
-        )
+        return Calls(self._client, self._run(self._start(arguments_of(items), key, batch, budget, progress)))
+
+    def repeat_failed(
+        self,
+        items: Iterable[Any],
+        *,
+        key: str,
+        batch: int | None = None,
+        budget: int | str | None = None,
+        return_exceptions: bool = False,
+    ) -> list[Any]:
+        """Runs the failed calls of the map with this key once more. See `AsyncFunction.repeat_failed`."""
+        found = self._run(self._start(arguments_of(items), key, batch, budget, None, only_finds=True))
+        return Calls(self._client, found).repeat_failed(return_exceptions=return_exceptions)
+
+    def _run(self, submission: Coroutine[Any, Any, AsyncCalls[R]]) -> AsyncCalls[R]:
+        """After Ctrl-C, it waits until the submission has named its jobs, and passes them on to the caller."""
+        under_way, names, made = threading.Lock(), dict[str, Any](), list[AsyncCalls[R]]()
+
+        async def submit() -> None:
+            with under_way:
+                try:
+                    made.append(await submission)
+                except asyncio.CancelledError as error:
+                    names.update(vars(error))
+                    raise
+
+        with waiting(lambda: made[0]._notice() if made else None):
+            try:
+                self._client._loop.run(submit())
+            except KeyboardInterrupt as error:
+                with under_way:
+                    vars(error).update(names)
+                raise
+            return made[0]

@@ -2,21 +2,24 @@
 
 import asyncio
 import contextlib
-import hashlib
+import dataclasses
 import io
 import itertools
+import math
 import sys
 import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
 from .. import _logs
 from .._errors import CiroError, JobFailed, RemoteError, VerificationError
+from .._interrupts import Notice, cancel_by_key, each_async, waiting
 from .._jobs import AsyncJob, AsyncJobs
-from .._map import ids_of_map
 from .._results import AsyncResult
+from .._submission import JobId, job_ids
 from .._tasks import in_order
 from .._transport import log
+from . import repeats
 from .on_worker._ciro import failure_log
 from .options import FunctionOptions, is_compared
 from .results import answers
@@ -73,6 +76,26 @@ def _show(line: str) -> None:
     print(line.encode(encoding, "replace").decode(encoding), flush=True)
 
 
+def failed_in(outcomes: Iterable[Any]) -> list[int]:
+    return [place for place, outcome in enumerate(outcomes) if isinstance(outcome, CiroError)]
+
+
+def notice_for(wanted: str | JobId | Sequence[JobId], options: FunctionOptions) -> Notice:
+    """For the calls that `Client.calls` finds by `wanted`. A key does not tell the ids."""
+    if not isinstance(wanted, str):
+        ids = job_ids("calls", wanted)
+        fetch = code_to_fetch(f"[client.job(it) for it in {ids!r}]", options)
+        return Notice(ids, "", fetch, f"[client.job(it).cancel() for it in {ids!r}]")
+    # `Client.calls` writes no files.
+    fetch = f"the same call after with_options(key={wanted!r})" if options.get("writes") else ""
+    return Notice([], wanted, fetch or code_to_fetch(repr(wanted), options), cancel_by_key(wanted))
+
+
+def code_to_fetch(wanted: str, options: FunctionOptions) -> str:
+    needed = [f"{name}={value!r}" for name, value in options.items() if name in ("pickle_results", "max_result_bytes")]
+    return f"list(client.calls({', '.join([wanted, *needed])}))"
+
+
 class AsyncCalls(Generic[R]):
     """The calls of a `map`. They continue without this object, and `key` finds them again."""
 
@@ -91,6 +114,10 @@ class AsyncCalls(Generic[R]):
         self.jobs, self.key, self._origin, self._reasons = jobs, key, origin, set[str]()
         self._parameters, self._size, self._options = parameters, size, options
         self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
+        jobs._use(dataclasses.replace(notice_for(key or jobs, options), ids=[job.id for job in jobs]))
+        # The repeats that were read last, each with the positions of its calls.
+        self._used: list[tuple[list[int], AsyncCalls[R]]] = []
+        self._notice_of_repeat: Notice | None = None
 
     def __len__(self) -> int:
         return len(self._parameters)
@@ -104,7 +131,7 @@ class AsyncCalls(Generic[R]):
     def results(self, *, return_exceptions: bool) -> AsyncGenerator[R | CiroError, None]: ...
     async def results(self, *, return_exceptions: bool = False) -> AsyncGenerator[R | CiroError, None]:
         """The results in the order of the calls. A failure is raised, or with `return_exceptions` yielded."""
-        async with contextlib.aclosing(self._groups(ordered=True)) as groups:
+        async with contextlib.aclosing(self._each_group(ordered=True)) as groups:
             async for group in groups:
                 for value in group.values(return_exceptions):
                     yield value
@@ -115,7 +142,7 @@ class AsyncCalls(Generic[R]):
     def as_completed(self, *, return_exceptions: bool) -> AsyncGenerator[tuple[int, R | CiroError], None]: ...
     async def as_completed(self, *, return_exceptions: bool = False) -> AsyncGenerator[tuple[int, R | CiroError], None]:
         """The position and the result of each call, as they finish."""
-        async with contextlib.aclosing(self._groups(ordered=False)) as groups:
+        async with contextlib.aclosing(self._each_group(ordered=False)) as groups:
             async for group in groups:
                 for pair in enumerate(group.values(return_exceptions), group.first):
                     yield pair
@@ -126,20 +153,65 @@ class AsyncCalls(Generic[R]):
         It uses the results of earlier repeats, also those of another process with the same `key`.
         """
         if not self._submit:
-            raise CiroError(
-                "no_function", "these calls were fetched without their function", "Repeat the map with its key."
-            )
-        outcomes: list[Any] = [outcome async for outcome in self.results(return_exceptions=True)]
-        key, is_new = self.key, False
-        while not is_new and (failed := [place for place, it in enumerate(outcomes) if isinstance(it, CiroError)]):
-            key = hashlib.sha256(f"{key} {failed}".encode()).hexdigest()
-            is_new = not await ids_of_map(self.jobs[0]._transport, key)
-            async for place, outcome in (await self._submit(failed, key)).as_completed(return_exceptions=True):
-                outcomes[failed[place]] = outcome
+            hint = f"The function's repeat_failed(items, key={self.key!r}) runs the failed ones again."
+            raise CiroError("no_function", "these calls were fetched without their function", hint)
+        with waiting(self._notice):
+            outcomes: list[Any] = [outcome async for outcome in self.results(return_exceptions=True)]
+            newest = {place: outcomes[place] for place in failed_in(outcomes)}
+            if key := await self._add_repeats(newest):
+                failed = [place for place, outcome in newest.items() if isinstance(outcome, CiroError)]
+                self._note_repeat(key, [])
+                await self._take(await self._submit(failed, key), failed, newest)
+        outcomes = [newest.get(place, outcome) for place, outcome in enumerate(outcomes)]
         return list(Group(self.jobs[0], 0, outcomes, None).values(return_exceptions)) if outcomes else []
+
+    async def _add_repeats(self, newest: dict[int, Any]) -> str | None:
+        """Updates the outcomes of failed calls from the repeats that exist. Returns the next one's key, if any fail."""
+        key, self._used = self.key, []
+        while failed := [place for place, outcome in newest.items() if isinstance(outcome, CiroError)]:
+            repeat = await repeats.after(self.jobs[0]._transport, key, failed)
+            if not repeat.ids:
+                return repeat.key
+            key = repeat.key
+            self._note_repeat(key, repeat.ids)
+            await self._take(await self._calls_of(repeat, failed), failed, newest)
+        return None
+
+    async def _calls_of(self, repeat: repeats.Repeat, failed: list[int]) -> "AsyncCalls[R]":
+        transport, ends, options = self.jobs[0]._transport, self.jobs[0]._ends, self._options
+        found = [AsyncJob(transport, ends, job_id) for job_id in repeat.ids]
+        jobs = AsyncJobs(found, self.jobs._label, self.jobs._progress, repeat.key)
+        size = repeat.mark.size if repeat.mark else (await count_and_size(jobs, options, len(failed)))[1]
+        # An interrupted submission has only its first jobs. The other calls stay failed.
+        parameters = [self._parameters[place] for place in failed[: size * len(jobs)]]
+        return AsyncCalls(jobs, repeat.key, parameters, size, options, self._origin)
+
+    async def _take(self, repeat: "AsyncCalls[R]", failed: list[int], newest: dict[int, Any]) -> None:
+        self._note_repeat(repeat.key, [job.id for job in repeat.jobs])
+        async for place, outcome in repeat.as_completed(return_exceptions=True):
+            newest[failed[place]] = outcome
+        self._used.append((failed, repeat))
+        self._notice_of_repeat = None
+
+    def _note_repeat(self, key: str, ids: list[str]) -> None:
+        """The first map's key fetches all results, but only the repeat has jobs to cancel."""
+        fetch = code_to_fetch(repr(self.key), self._options)
+        if self._options.get("writes"):
+            fetch = f"the function's repeat_failed(items, key={self.key!r})"
+        self._notice_of_repeat = Notice(ids, self.key, fetch, cancel_by_key(key))
+
+    def _notice(self) -> Notice:
+        return self._notice_of_repeat or self.jobs._notice()
+
+    def _each_group(self, ordered: bool) -> AsyncGenerator[Group, None]:
+        return each_async(self._groups(ordered), self._notice, self.jobs._has_unfinished)
 
     async def table(self) -> Table:
         """A row for each call. The calls of one job share its seconds and its price evenly."""
+        with waiting(self._notice):
+            return await self._rows()
+
+    async def _rows(self) -> Table:
         groups, table = [group async for group in self._groups(ordered=True)], Table()
         owed = [int(info["owed"] or 0) async for info in in_order(group.job.info() for group in groups)]
         for group, amount in zip(groups, owed, strict=True):
@@ -239,7 +311,7 @@ class AsyncCalls(Generic[R]):
         """Tells each reason once. It asks the first and the last unfinished job, and the others in turn."""
         for turn in itertools.count():
             await asyncio.sleep(_EXPLAIN_SECS)
-            left = [job for job in self.jobs if not (job._end and job._end.done())]
+            left = [job for job in self.jobs if not job._has_ended()]
             for job in dict.fromkeys([left[0], left[-1], left[turn % len(left)]] if left else []):
                 with contextlib.suppress(CiroError):
                     self._tell(job, await job.explain())
@@ -277,19 +349,23 @@ async def _outcomes(
         return await asyncio.to_thread(answers.read, archive, job.id, count, most, may_unpickle, origin)
 
 
-async def fetched(jobs: AsyncJobs, key: str, options: FunctionOptions) -> AsyncCalls[Any]:
-    """The calls that another client has submitted. It waits for them, since only results say how many there are."""
+async def count_and_size(jobs: AsyncJobs, options: FunctionOptions, total: int | None) -> tuple[int, int]:
+    """The number of calls of a map, and of each job but the last. A failed job tells none, so `total` helps."""
 
     async def count_of(candidates: list[AsyncJob]) -> int:
         for job in candidates:
             with contextlib.suppress(JobFailed, VerificationError):
                 return len(await _outcomes(job, await job.result(), None, options, None))
-        return 1
+        return 0
 
-    await jobs.wait()
-    last = await count_of(jobs[-1:])
-    size = max(await count_of(jobs[:-1]), last)
-    return AsyncCalls(jobs, key, [{}] * (size * (len(jobs) - 1) + last), size, {"prints": False, **options}, None)
+    last, size, others = await count_of(jobs[-1:]), await count_of(jobs[:-1]), len(jobs) - 1
+    if total:
+        likely = size or ((total - last) // others if last and others else math.ceil(total / len(jobs)))
+        rest = total - likely * others
+        if 0 < rest <= likely and last in (0, rest):
+            return total, likely
+    size = max(size, last, 1)
+    return size * others + (last or 1), size
 
 
 class AsyncCall(Generic[R]):
@@ -305,13 +381,14 @@ class AsyncCall(Generic[R]):
             (only,) = [value async for value in self._calls.results()]
             return only
 
-        reading = asyncio.create_task(value())
-        try:
-            await self.job.wait(timeout)
-            return await reading
-        finally:
-            reading.cancel()
-            await asyncio.gather(reading, return_exceptions=True)
+        with waiting(self._calls._notice):
+            reading = asyncio.create_task(value())
+            try:
+                await self.job.wait(timeout)
+                return await reading
+            finally:
+                reading.cancel()
+                await asyncio.gather(reading, return_exceptions=True)
 
     async def cancel(self) -> None:
         await self.job.cancel()

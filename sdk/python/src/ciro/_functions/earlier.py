@@ -47,7 +47,7 @@ async def with_runner_of(transport: Transport, shared: dict[str, Item], wanted: 
         return wanted
     cached = bundle.find_cached(old["sha256"])
     try:
-        with cached.open("rb") if cached else await _download(transport, old) as file, path.open("rb") as new:
+        with cached.open("rb") if cached else await download(transport, old) as file, path.open("rb") as new:
             is_equal = await asyncio.to_thread(lambda: _packages_in(file) == _packages_in(new))
     except (ApiError, VerificationError, tarfile.TarError):
         return wanted
@@ -55,7 +55,7 @@ async def with_runner_of(transport: Transport, shared: dict[str, Item], wanted: 
     return wanted._replace(files=[kept, *large]) if is_equal else wanted
 
 
-async def _download(transport: Transport, item: Item) -> IO[bytes]:
+async def download(transport: Transport, item: Item) -> IO[bytes]:
     file = tempfile.TemporaryFile()
     try:
         await Download(transport, f"/files/{item['sha256']}", item["sha256"], item["size"])._write(file)

@@ -22,23 +22,26 @@ import math
 import os
 import queue
 import threading
+import uuid
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
 
-from typing_extensions import ParamSpec
+from typing_extensions import ParamSpec, Self
 
 from .._blocking import Client
 from .._errors import CiroError
+from .._interrupts import Notice
 from .._jobs import AsyncJobs
 from .._submission import patterns_of
-from .calls import AsyncCalls, Group
+from .calls import AsyncCalls, Group, code_to_fetch
 from .capture import refusals
 from .capture.large import Large
 from .capture.modules import OwnModules
 from .capture.pickling import Pickling, plain_state_of
 from .capture.snapshots import Snapshots
+from .futures import TellingFuture
 from .launcher import Pool, Work
 from .options import FunctionOptions, check, may_share_process
 
@@ -84,6 +87,9 @@ class _Job:
     kind: _Kind
     calls: list[_Call]
     is_aborted: bool = False
+    key: str = dataclasses.field(default_factory=lambda: uuid.uuid4().hex)
+    # It is empty until the cluster has accepted the job.
+    id: str = ""
 
 
 class _Chunked(NamedTuple):
@@ -115,7 +121,7 @@ class Executor(concurrent.futures.Executor):
         self._events = queue.SimpleQueue[Callable[[], None]]()
         self._thread: threading.Thread | None = None
         self._broken: concurrent.futures.BrokenExecutor | None = None
-        self._is_shut_down, self._holds = False, 0
+        self._is_shut_down, self._is_entered, self._holds = False, False, 0
         self._pool, self._snapshots = Pool(), Snapshots(patterns_of(options.get("exclude", [])))
         _executors.add(self)
 
@@ -129,7 +135,7 @@ class Executor(concurrent.futures.Executor):
     ) -> Future[Any]:
         """`_abort` ends the calls of one owner."""
         self._client._loop.check_caller()
-        future: Future[Any] = Future()
+        future: Future[Any] = TellingFuture(self._notice)
         with self._lock:
             if self._broken:
                 raise self._broken
@@ -177,6 +183,10 @@ class Executor(concurrent.futures.Executor):
                 self.abort()
                 raise
 
+    def __enter__(self) -> Self:
+        self._is_entered = True
+        return self
+
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind and issubclass(kind, KeyboardInterrupt):
             self.abort()
@@ -201,6 +211,18 @@ class Executor(concurrent.futures.Executor):
         from .joblib_backend import context_for
 
         return context_for(self)
+
+    def _notice(self) -> Notice | None:
+        """None if nothing continues: the end of `with` cancels the jobs after Ctrl-C."""
+        with self._lock:
+            jobs = list(self._running)
+        if self._is_entered or not jobs:
+            return None
+        keys = f"for key in {[job.key for job in jobs]!r}]"
+        fetch = f"[{code_to_fetch('key', self._options)} {keys}"
+        here = "In this process, the futures get their results, and the executor's abort() also cancels waiting calls"
+        ids = [job.id for job in jobs if job.id]
+        return Notice(ids if len(ids) == len(jobs) else [], "", fetch, f"[client.jobs(key).cancel() {keys}", here)
 
     def _forget_time_of(self, function: Callable[..., Any]) -> None:
         """Its next calls travel alone again, until one has been short."""
@@ -309,8 +331,9 @@ class Executor(concurrent.futures.Executor):
 
     async def _run(self, work: Work, job: _Job) -> Group:
         """A submission is not interrupted, because its job could not be found again."""
-        submitted, key, origin = await self._launcher.launch(work, None)
-        jobs, count = AsyncJobs(submitted, work.name, False), len(job.calls)
+        submitted, key, origin = await self._launcher.launch(work, job.key, is_new=True)
+        jobs, count = AsyncJobs(submitted, work.name, False, key), len(job.calls)
+        job.id = jobs[0].id
         reading = asyncio.create_task(
             AsyncCalls[Any](jobs, key, [{}] * count, count, work.options, origin)._only_group()
         )

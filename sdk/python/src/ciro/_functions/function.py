@@ -1,23 +1,21 @@
 """The wrapper that `AsyncClient.function` puts around a function."""
 
-import asyncio
-import contextlib
 import functools
 import inspect
 import operator
 import types
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from typing_extensions import Self, Unpack
 
-from .._errors import Unreachable
+from .._interrupts import waiting
 from .._jobs import AsyncJobs
-from .._map import name_jobs
+from . import repeats
 from .calls import AsyncCall, AsyncCalls
 from .capture.pickling import Pickling
 from .capture.stand_ins import defining_modules
-from .launcher import Launcher, Work
+from .launcher import Launched, Launcher, Work
 from .options import FunctionOptions, check, group_size
 
 P = ParamSpec("P")
@@ -83,8 +81,10 @@ class Wrapper(Generic[P, R]):
         batch: int | None = None,
         budget: int | str | None = None,
         progress: bool | None = False,
+        *,
+        only_finds: bool = False,
     ) -> Coroutine[Any, Any, AsyncCalls[R]]:
-        """Pickles everything now, in the caller's thread. The coroutine submits the jobs."""
+        """Pickles everything now, in the caller's thread. The coroutine submits the jobs, or only finds them."""
         pickling, options, name = Pickling(), self._options, getattr(self._function, "__name__", "function")
         function, frozen, parameters, names = pickling.dump_function(self._function), [], [], None
         for args, kwargs in calls:
@@ -95,15 +95,30 @@ class Wrapper(Generic[P, R]):
             pickling.note_argument_classes()
         template = Work(name, function, pickling.captured, [], options, budget)
 
-        async def submit(places: Sequence[int], key: str | None) -> AsyncCalls[R]:
+        def work_for(places: Sequence[int]) -> Work:
             size = group_size(len(places), batch, options)
             groups = [[frozen[place] for place in places[at : at + size]] for at in range(0, len(places), size)]
-            jobs, key, origin = await self._launcher.launch(template._replace(groups=groups), key)
-            given = [parameters[place] for place in places]
-            return AsyncCalls(AsyncJobs(jobs, name, progress), key, given, size, options, origin, submit)
+            return template._replace(groups=groups)
 
-        group_size(len(frozen), batch, options)
-        return submit(range(len(frozen)), key or options.get("key"))
+        def calls_of(launched: Launched, places: Sequence[int]) -> AsyncCalls[R]:
+            jobs, given = AsyncJobs(launched.jobs, name, progress, launched.key), [parameters[it] for it in places]
+            size = group_size(len(places), batch, options)
+            again = functools.partial(repeat, launched.key)
+            return AsyncCalls(jobs, launched.key, given, size, options, launched.origin, again)
+
+        async def repeat(first_key: str, places: Sequence[int], key: str) -> AsyncCalls[R]:
+            mark = repeats.mark_for(len(frozen), group_size(len(places), batch, options), places)
+            work = work_for(places)._replace(mark=mark, first_key=first_key)
+            return calls_of(await self._launcher.launch(work, key), places)
+
+        async def start(work: Work, key: str | None) -> AsyncCalls[R]:
+            with waiting():
+                launched = await (
+                    self._launcher.find(work, key or "") if only_finds else self._launcher.launch(work, key)
+                )
+            return calls_of(launched, range(len(frozen)))
+
+        return start(work_for(range(len(frozen))), key or options.get("key"))
 
     def _positional_names(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[str]:
         """Also raises TypeError for arguments that do not fit, before they cost a job."""
@@ -118,22 +133,10 @@ class Wrapper(Generic[P, R]):
         return [*signature.parameters, "argument"]
 
 
-@contextlib.contextmanager
-def naming_the_call(job_id: str, key: str) -> Iterator[None]:
-    """Tells whoever stops waiting that the call continues."""
-    try:
-        yield
-    except (KeyboardInterrupt, asyncio.CancelledError, Unreachable) as error:
-        name_jobs(error, [job_id], key)
-        raise
-
-
 class AsyncFunction(Wrapper[P, R]):
     async def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function on a worker, shows what it prints, and returns its result or raises its exception."""
-        call = await self.submit(*args, **kwargs)
-        with naming_the_call(call.job.id, call.key):
-            return await call.result()
+        return await (await self.submit(*args, **kwargs)).result()
 
     async def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncCall[R]:
         """Returns when the cluster has the call on disk."""
@@ -155,3 +158,20 @@ class AsyncFunction(Wrapper[P, R]):
         budget: the most that all jobs, their checks and their redundant runs cost together.
         """
         return await self._start(arguments_of(items), key, batch, budget, progress)
+
+    async def repeat_failed(
+        self,
+        items: Iterable[Any],
+        *,
+        key: str,
+        batch: int | None = None,
+        budget: int | str | None = None,
+        return_exceptions: bool = False,
+    ) -> list[Any]:
+        """Runs the failed and cancelled calls of the map with this key once more, and returns all results in order.
+
+        `items` and `batch` must be those of the map. The calls run with today's function, files and packages.
+        A call that has succeeded, also in an earlier repeat, keeps its result.
+        """
+        calls = await self._start(arguments_of(items), key, batch, budget, None, only_finds=True)
+        return await calls.repeat_failed(return_exceptions=return_exceptions)

@@ -66,6 +66,10 @@ def settings_of(options: FunctionOptions, kind: str, is_executor: bool) -> Setti
     }
 
 
+def with_timeout(settings: Settings, timeout_secs: int) -> Settings:
+    return settings if settings["seconds"] is None else {**settings, "seconds": _seconds_for_calls(timeout_secs)}
+
+
 def _seconds_for_calls(timeout: float) -> float:
     least, most = _MARGIN_SECS
     return float(timeout - min(max(timeout * _MARGIN, least), most, timeout / 4))

@@ -2,11 +2,11 @@
 
 import asyncio
 import collections
+import contextlib
 import dataclasses
 import functools
 import hashlib
 import json
-import pickle
 import time
 import uuid
 from pathlib import Path
@@ -16,12 +16,12 @@ from .._amounts import resolve_amount
 from .._ends import Ends
 from .._errors import ApiError, CiroError
 from .._jobs import AsyncJob
-from .._map import CONFLICT, Mapper, groups
+from .._map import CONFLICT, Mapper, groups, ids_of_map
 from .._submission import common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
-from . import earlier
+from . import differences, earlier
 from .capture import modules
 from .capture.captured import Captured
 from .capture.large import Large
@@ -32,6 +32,7 @@ from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
 from .options import FunctionOptions, is_checked, price_within
 from .packages import bundle, choice, gpus
+from .repeats import Mark
 from .results import written
 from .results.origin import Origin
 from .warned import Warned
@@ -66,6 +67,9 @@ class Work(NamedTuple):
     # Only the calls of an executor have these two. They may have waited, so they bring their modules.
     pool: Pool | None = None
     own: OwnModules | None = None
+    # Only a repeat of failed calls has these two: its mark, and the key of the first map.
+    mark: Mark | None = None
+    first_key: str = ""
 
 
 class Launched(NamedTuple):
@@ -99,18 +103,33 @@ class Launcher:
     async def _has_level(self, level: int) -> bool:
         return bool((await self._offer()).get("feature_level", 0) >= level)
 
-    async def launch(self, work: Work, key: str | None) -> Launched:
-        """With a key, the jobs may exist already."""
-        before = await earlier.shared_files_of(self._transport, key) if key else None
+    async def launch(self, work: Work, key: str | None, *, is_new: bool = False) -> Launched:
+        """With a key that is not new, the jobs may exist already."""
+        before = await earlier.shared_files_of(self._transport, key) if key and not is_new else None
         key, options = key or uuid.uuid4().hex, work.options
         self._warn_of_generators(work)
         for text in work.captured.warnings:
             self._warned.once(text, text)
         own: OwnModules = work.own if work.own else await asyncio.to_thread(own_modules_of, work.captured, options)
         jobs = await self._submit_with_advice(work, own, key, before) if work.groups else []
-        writes = [Path(it).absolute() for it in written.names_of(options.get("writes", []))]
-        names = [*(options.get("files") or ()), *(options.get("shared") or ())]
-        return Launched(jobs, key, Origin(work.captured, own, self._warned, writes, names))
+        return Launched(jobs, key, self._origin_of(work, own))
+
+    async def find(self, work: Work, key: str) -> Launched:
+        """The jobs of the map with this key, which must have the same arguments. It submits nothing."""
+        if not (ids := await ids_of_map(self._transport, key)):
+            raise CiroError("unknown_key", f"the cluster has no calls of this client with the key {key!r}")
+        kind = (await self._transport.call("GET", f"/jobs/{ids[0]}"))["type"]
+        settings = settings_of(work.options, kind, is_executor=False)
+        if not await differences.has_arguments(self._transport, ids, settings, work.groups):
+            detail = f"the map with the key {key!r} differs in {differences.ARGUMENTS}"
+            raise CiroError("other_arguments", detail, "Pass all its items in their order, also those that succeeded.")
+        own = await asyncio.to_thread(own_modules_of, work.captured, work.options)
+        return Launched([AsyncJob(self._transport, self._ends, it) for it in ids], key, self._origin_of(work, own))
+
+    def _origin_of(self, work: Work, own: OwnModules) -> Origin:
+        writes = [Path(it).absolute() for it in written.names_of(work.options.get("writes", []))]
+        names = [*(work.options.get("files") or ()), *(work.options.get("shared") or ())]
+        return Origin(work.captured, own, self._warned, writes, names)
 
     def _warn_of_generators(self, work: Work) -> None:
         captured = work.captured
@@ -131,9 +150,6 @@ class Launcher:
         except ApiError as error:
             if "image" not in work.options and "@sha256:DIGEST" in str(error):
                 raise CiroError(error.code, "results can be compared only if the image has a digest", _PIN) from None
-            if error.code == CONFLICT:
-                others = "another function, or other arguments, packages, files or options"
-                error.hint = f"The key has {others}. calls({key!r}) fetches its results."
             if error.code != "unknown_file":
                 raise
         self._known.forget()
@@ -157,14 +173,35 @@ class Launcher:
             await self._require_driver(fields, packages.torch)
         if work.budget is not None:
             await self._limit_price(fields, work, key)
+        if work.mark:
+            fields["shared"].append({"name": work.mark.name(), **await self._known.upload(b"\n")})
+        return await self._submit_calls(work, settings, fields, key)
+
+    async def _submit_calls(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> list[AsyncJob]:
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
         try:
-            for portion in groups(pickle.dumps((settings, calls), 4) for calls in work.groups):
+            for portion in groups(differences.input_of(settings, calls) for calls in work.groups):
                 await mapper.add(portion)
             return await mapper.finish()
         except BaseException as error:
-            await mapper.abort(error)
+            again = f"the same call after with_options(key={key!r})"
+            await mapper.abort(error, f"repeat_failed(items, key={work.first_key!r})" if work.mark else again)
+            if isinstance(error, ApiError) and error.code == CONFLICT:
+                error.hint = await self._advice_on_conflict(work, settings, fields, key)
             raise
+
+    async def _advice_on_conflict(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> str:
+        if work.mark:
+            return f"Another process repeats the failed calls too. calls({work.first_key!r}) fetches all results."
+        fetch = f"calls({key!r}) fetches its results."
+        with contextlib.suppress(CiroError, IndexError):
+            ids = await ids_of_map(self._transport, key)
+            found = await differences.of_fields(self._transport, ids[0], fields)
+            if not await differences.has_arguments(self._transport, ids, settings, work.groups):
+                return f"The map with this key differs in {', and in '.join([*found, differences.ARGUMENTS])}. {fetch}"
+            repeat = f"The function's repeat_failed(items, key={key!r}) runs only its failed calls again."
+            return f"The map with this key differs in {', and in '.join(found) or 'its options'}. {fetch} {repeat}"
+        return f"The key has another function, or other arguments, packages, files or options. {fetch}"
 
     async def _job_type(self, options: FunctionOptions) -> str:
         """A type that allows the image. Without any, the workers' own Python if it has the client's version."""
