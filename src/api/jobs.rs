@@ -3,6 +3,7 @@
 mod admission;
 mod archived;
 mod batch_body;
+mod batches;
 mod bill;
 mod body;
 mod bulk;
@@ -19,6 +20,7 @@ pub(crate) mod inputs;
 mod keyed;
 mod list;
 mod logs;
+mod membership;
 mod narrowing;
 mod newest;
 pub(crate) mod openai;
@@ -140,6 +142,7 @@ fn submissions(limits: &Limits) -> Vec<Route> {
     ]
     .into_iter()
     .chain(update::routes(limits))
+    .chain(batches::routes(limits))
     .chain(openai::routes(&accepted))
     .collect()
 }

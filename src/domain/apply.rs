@@ -14,6 +14,7 @@
 mod access;
 mod accounts;
 mod attempt_end;
+mod batches;
 mod blame;
 mod books;
 mod budgets;
@@ -49,6 +50,7 @@ use std::sync::Arc;
 
 use super::access::{ClientId, TokenId};
 use super::attempt_end::End;
+use super::batches::BatchKey;
 use super::books::payouts::{Payee, PaymentId};
 use super::chain::Felt;
 use super::command::{Applied, Command, LogEntry, Rejection, Reply};
@@ -136,6 +138,7 @@ struct Touched {
     tokens: BTreeSet<TokenId>,
     tickets: BTreeSet<Digest>,
     replaced: BTreeSet<JobId>,
+    lists: BTreeSet<BatchKey>,
     files: BTreeSet<FileKey>,
     parent_outputs: BTreeSet<JobId>,
     /// The quotas and sums of files.
@@ -235,6 +238,8 @@ impl Applier<'_> {
             Command::Streamed { job, attempt } => self.note_streamed(*job, *attempt),
             Command::Model(command) => self.model(command),
             Command::Replace { job } => self.replace(*job),
+            Command::Batch(command) => self.batch(command),
+            Command::Raised { job, raised } => self.note_raised(*job, *raised),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),

@@ -201,6 +201,12 @@ pub enum Command {
     Replace {
         job: JobId,
     },
+    Batch(Box<crate::batches::BatchCommand>),
+    /// Comes before a result in which [calls](super::calls) have failed.
+    Raised {
+        job: JobId,
+        raised: crate::calls::Raised,
+    },
 }
 
 impl From<FileCommand> for Command {
@@ -306,6 +312,8 @@ pub enum Applied {
     /// A lot was changed.
     Lots,
     Replaced,
+    /// The list of a batch was changed.
+    Batch,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -376,6 +384,10 @@ pub enum Rejection {
     CannotCheck(String),
     #[error("job {0} is a check, which cannot be retried, and can be cancelled only after it has waited for an hour")]
     IsCheck(JobId),
+    #[error("another update has changed the batch at the same time")]
+    OtherUpdate,
+    #[error("there is no room for the list of the batch's members: the limit is {0}")]
+    ListsFull(String),
 }
 
 impl Rejection {
@@ -416,6 +428,8 @@ impl Rejection {
             Self::UnknownParent(_) => "unknown_parent",
             Self::CannotCheck(_) => "cannot_check",
             Self::IsCheck(_) => "job_is_check",
+            Self::OtherUpdate => "conflict",
+            Self::ListsFull(_) => "batches_full",
         }
     }
 }

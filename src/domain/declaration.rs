@@ -75,6 +75,7 @@ impl Command {
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
             Self::Vault(VaultCommand::WriteOff(_)) | Self::Replace { .. } => (OFFERS, Part::Records),
+            Self::Batch(_) | Self::Raised { .. } => (PEOPLE, Part::Records),
             Self::Vault(_) | Self::Model(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
             Self::SetCurrency(_) => (MARKET, Part::Settlement),
@@ -146,6 +147,8 @@ impl Command {
             | Self::AssignHourly { .. }
             | Self::Model(_)
             | Self::Replace { .. }
+            | Self::Batch(_)
+            | Self::Raised { .. }
             | Self::File(_) => return None,
         })
     }

@@ -16,13 +16,15 @@ use serde::{Deserialize, Serialize};
 use super::check::{Check, CheckOf, Checking};
 use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
-use super::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET, OFFERS};
+use super::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE};
 use super::files::{AcceptedInputs, Attachment, FileRef};
 use super::ids::{JobId, WorkerId};
 use super::metering::HourlyPrices;
 use super::resources::Resources;
 use super::trust::WorkerChoice;
 use crate::access::ClientId;
+use crate::batches::Stage;
+use crate::calls::Raised;
 use crate::chain::Felt;
 use crate::checkpoints::Saving;
 use crate::checkpoints::history::Notes;
@@ -152,6 +154,11 @@ pub enum JobExtension {
     ContextAbove(u32),
     /// See [`super::keep_warm`].
     KeepWarmSecs(u32),
+    /// The batches from which the job's parents were taken.
+    Stages(Box<[Stage]>),
+    /// See [`super::calls`].
+    Map(Box<str>),
+    Raised(Box<[Raised]>),
 }
 
 /// Who adds an extension to a job.
@@ -220,6 +227,9 @@ impl JobExtension {
             Self::ContextAbove(_) => ("model", OFFERS, Apply),
             Self::KeepWarmSecs(_) => ("keep_warm_secs", OFFERS, Client),
             Self::KnownClient => ("client", OFFERS, Apply),
+            Self::Stages(_) => ("stages", PEOPLE, Client),
+            Self::Map(_) => ("map", PEOPLE, Client),
+            Self::Raised(_) => ("map", PEOPLE, Apply),
         }
     }
 
@@ -231,16 +241,17 @@ impl JobExtension {
         self.declaration().2
     }
 
-    /// Whether two submissions that differ in it are different jobs. A name is only a label.
+    /// Whether two submissions that differ in it are different jobs. Labels do not count.
     pub fn is_in_fingerprint(&self) -> bool {
-        self.origin() == Origin::Client && !matches!(self, Self::Name(_))
+        self.origin() == Origin::Client && !matches!(self, Self::Name(_) | Self::Map(_) | Self::Stages(_))
     }
 
     /// Bytes of the client's data in it. They count towards the backlog's size, and stay out of the history.
     pub fn client_bytes(&self) -> usize {
         let text = |text: &String| text.len() + size_of::<[u64; 3]>();
         match self {
-            Self::Name(name) | Self::GpuModel(name) => name.len(),
+            Self::Name(name) | Self::GpuModel(name) | Self::Map(name) => name.len(),
+            Self::Stages(all) => all.iter().map(|stage| stage.tag.len() + size_of::<Stage>()).sum(),
             Self::DisconnectGraceSecs(_) | Self::Resources(_) | Self::Released(_) | Self::EndedParents(_) => 0,
             Self::After(parents) => parents.len() * PARENT_BYTES,
             Self::OutputsOf(all) => all.iter().map(|of| of.jobs.len() * (of.name.len() + PARENT_BYTES)).sum(),
@@ -262,7 +273,7 @@ impl JobExtension {
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) | Self::ContextAbove(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
-            Self::KeepWarmSecs(_) => 0,
+            Self::KeepWarmSecs(_) | Self::Raised(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }

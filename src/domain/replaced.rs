@@ -1,4 +1,4 @@
-//! The jobs that their client has replaced by newer ones, for example after it has corrected an input.
+//! The jobs that their client has replaced by newer ones. Newer clients keep [lists](crate::batches) instead.
 //!
 //! Such a job stays in lists and bills, but no longer counts as a part of its batch. The mark is kept beside the job,
 //! because a job in the [archive](crate::archive) cannot change.
@@ -22,15 +22,12 @@ impl Replaced {
 }
 
 impl State {
-    pub fn replaced(&self) -> &Replaced {
-        &self.replaced
-    }
-
     /// Those of the two marks after `job` whose jobs are gone. Ids are evenly spread, so new marks remove the old ones.
     pub(crate) fn stale_marks_after(&self, job: JobId) -> Vec<JobId> {
+        let marks = &self.batches.replaced.0;
         let oldest = self.archive.segments().next().map(|segment| segment.first);
         let is_gone = |id: JobId, at: Timestamp| self.job(id).is_none() && oldest.is_none_or(|oldest| at < oldest);
-        let next = self.replaced.0.after(Some(job)).chain(self.replaced.0.iter()).take(2);
+        let next = marks.after(Some(job)).chain(marks.iter()).take(2);
         next.filter(|(id, at)| is_gone(**id, **at)).map(|(id, _)| *id).collect()
     }
 }

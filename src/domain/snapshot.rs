@@ -18,12 +18,12 @@
 
 mod access;
 mod accounts;
+mod batches;
 mod books;
 mod checks;
 mod files;
 mod ledger;
 mod people;
-mod replaced;
 mod section;
 mod stream;
 mod trust;
@@ -40,6 +40,7 @@ use self::checks::{check_ballots, check_bytes, check_chain, check_jobs, check_le
 use super::access::Access;
 use super::archive::{Archive, Segment};
 use super::attempt_fence::AttemptFence;
+use super::batches::Batches;
 use super::callback::{Callbacks, PendingCallback};
 use super::chain::{
     ChainCounters, ChainState, Felt, FinishedTransaction, ParkedStage, Settlement, StageToRetry, TrackedNonce,
@@ -57,7 +58,6 @@ use super::kafka::{Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
 use super::ledger::Ledger;
 use super::lots::Lots;
 use super::membership::Members;
-use super::replaced::Replaced;
 use super::reputation::Rules;
 use super::state::{LIMITS, Limits, State};
 use super::time::Timestamp;
@@ -85,7 +85,7 @@ const BILLS_VERSION: u32 = 15;
 /// The format since [`OFFERS`]: more extensions, the books, tickets and replaced jobs.
 const OFFERS_VERSION: u32 = 16;
 
-/// The format since [`PEOPLE`], and the newest that this build reads: bound clients, and repairs of the books.
+/// The format since [`PEOPLE`], and the newest that this build reads: bound clients, repairs, and lists of batches.
 pub const FORMAT: u32 = 17;
 
 #[derive(Debug, thiserror::Error)]
@@ -182,10 +182,11 @@ impl State {
         if self.format() >= OFFERS_VERSION {
             books::write(self.books(), &mut writer)?;
             access::write_tickets(&self.access, &mut writer)?;
-            replaced::write(&self.replaced, &mut writer)?;
+            batches::write_marks(&self.batches, &mut writer)?;
         }
         if self.format() >= FORMAT {
             people::write(&self.ledger, &mut writer)?;
+            batches::write_lists(&self.batches, &mut writer)?;
         }
         writer.end()
     }
@@ -245,7 +246,7 @@ impl State {
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
         let (mut ledger, lots, files, access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
-        let replaced = read_last(reader, layout, &mut ledger)?;
+        let batches = read_last(reader, layout, &mut ledger)?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
         let idempotency_keys =
@@ -290,7 +291,7 @@ impl State {
             lots,
             accounts,
             ledger,
-            replaced,
+            batches,
             fence: head.fence,
         };
         state.completed(layout)
@@ -380,12 +381,13 @@ fn read_from_level_5<R: Read>(
     Ok((Ledger { books, ..ledger }, lots, files, access))
 }
 
-fn read_last<R: Read>(mut reader: Reader<'_, R>, layout: u32, ledger: &mut Ledger) -> Result<Replaced, Error> {
-    let replaced = if layout >= OFFERS_VERSION { replaced::read(&mut reader)? } else { Default::default() };
+fn read_last<R: Read>(mut reader: Reader<'_, R>, layout: u32, ledger: &mut Ledger) -> Result<Batches, Error> {
+    let mut batches = if layout >= OFFERS_VERSION { batches::read_marks(&mut reader)? } else { Default::default() };
     if layout >= FORMAT {
         people::read(&mut reader, ledger)?;
+        batches::read_lists(&mut reader, &mut batches)?;
     }
-    reader.end().map(|()| replaced)
+    reader.end().map(|()| batches)
 }
 
 fn read_chain<R: Read>(

@@ -18,6 +18,7 @@ use super::access::{Access, ClientId, Token};
 use super::accounts::Accounts;
 use super::archive::Archive;
 use super::attempt_fence::AttemptFence;
+use super::batches::Batches;
 use super::books::Month;
 use super::callback::Callbacks;
 use super::chain::ChainState;
@@ -35,7 +36,6 @@ use super::kafka::{Kafka, OutputTopic};
 use super::ledger::Ledger;
 use super::lots::Lots;
 use super::membership::Members;
-use super::replaced::Replaced;
 use super::reputation::{self, Rules, is_banned};
 use super::resources::Resources;
 use super::run::Run;
@@ -151,7 +151,7 @@ pub struct State {
     pub(super) lots: Lots,
     pub(super) accounts: Accounts,
     pub(super) ledger: Ledger,
-    pub(super) replaced: Replaced,
+    pub(super) batches: Batches,
     /// Set by the last restore from a backup.
     pub(super) fence: AttemptFence,
     pub(super) shares: ClientShares,
@@ -198,7 +198,7 @@ impl State {
             trust: Trust::default(),
             lots: Lots::default(),
             accounts: Accounts::default(),
-            replaced: Replaced::default(),
+            batches: Batches::default(),
             ledger: Ledger::default(),
             fence: AttemptFence::default(),
             shares: ClientShares::default(),

@@ -2,6 +2,7 @@
 
 mod access;
 mod archive;
+mod batches;
 mod books;
 mod callbacks;
 mod chain;

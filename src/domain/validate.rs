@@ -86,12 +86,12 @@ pub fn command(command: &Command) -> CheckResult {
         Command::Fail(fail) | Command::FailAfter { fail, .. } => self::fail(fail),
         Command::Ingest(ingest) => self::ingest(ingest),
         Command::SeekIntake { partition, next } | Command::MarkPartitionStuck { partition, next } => {
-            self::partition(partition)?;
-            range("next", *next, 0, OFFSET_MAX)
+            offset(partition, *next)
         }
         Command::ResetIntake { cluster } => name("cluster", cluster),
         Command::Chain(act) => self::chain(act),
         Command::Vault(VaultCommand::Read(reading)) => reading.check(),
+        Command::Batch(act) => act.check(),
         Command::SetRules(rules) => self::rules(rules),
         Command::CalledBack { called: CallbackOutcome::GivenUp { code, .. }, .. } => name("code", code),
         Command::Member(act) => member(act),
@@ -102,10 +102,7 @@ pub fn command(command: &Command) -> CheckResult {
         Command::Access(act) => access(act),
         Command::NoteEpochs(epochs) => {
             ensure(epochs.len() <= ITEMS_MAX, || format!("{} epochs, at most {ITEMS_MAX}", epochs.len()))?;
-            epochs.iter().try_for_each(|(partition, next, _)| {
-                self::partition(partition)?;
-                range("next", *next, 0, OFFSET_MAX)
-            })
+            epochs.iter().try_for_each(|(partition, next, _)| offset(partition, *next))
         }
         Command::CalledBack { .. }
         | Command::Vault(VaultCommand::Use(_) | VaultCommand::PayNow | VaultCommand::WriteOff(_))
@@ -125,6 +122,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::Streamed { .. }
         | Command::Model(_)
         | Command::Replace { .. }
+        | Command::Raised { .. }
         | Command::Child(_)
         | Command::Lot(_)
         | Command::SetCurrency(_)
@@ -249,6 +247,11 @@ fn letter(letter: &DeadLetter) -> CheckResult {
     ensure(letter.size() <= LETTER_BYTES + TEXT_MAX, || format!("a letter of {} bytes", letter.size()))
 }
 
+fn offset(partition: &Partition, next: u64) -> CheckResult {
+    self::partition(partition)?;
+    range("next", next, 0, OFFSET_MAX)
+}
+
 fn partition(partition: &Partition) -> CheckResult {
     name("topic", &partition.topic)
 }
@@ -327,7 +330,8 @@ fn check(spec: &JobSpec, check: &Check) -> CheckResult {
 
 fn job_extension(extension: &JobExtension) -> CheckResult {
     let is_valid = match extension {
-        JobExtension::Name(value) => return name("name", value),
+        JobExtension::Name(value) | JobExtension::Map(value) => return name(extension.field(), value),
+        JobExtension::Stages(all) => crate::batches::Stage::are_valid(all),
         JobExtension::DisconnectGraceSecs(secs) => *secs <= GRACE_MAX_SECS,
         JobExtension::Attachments(all) => all.len() <= ATTACHMENTS_MAX && all.iter().all(Attachment::has_valid_name),
         JobExtension::Env(env) => {
@@ -336,8 +340,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         }
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
-
-        JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal => true,
+        JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::Raised(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),
         JobExtension::OutputsOf(all) => {
@@ -376,7 +379,6 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::Resources(resources) => RESOURCES_MAX.covers(*resources),
         JobExtension::GpuModel(model) => return name("gpu_model", model),
         JobExtension::ImageOptions(options) => options.is_valid(),
-
         JobExtension::Container(container) => container.invalid_field().is_none(),
     };
     ensure(is_valid && extension.origin() != Origin::Apply, || format!("{} is beyond its limits", extension.field()))

@@ -6,13 +6,11 @@ use ciro_domain::extension::{Extension, JobExtension};
 use ciro_domain::price_limit::FACTORS_PERMILLE;
 
 use super::json_format::fraction;
+use super::labels::label;
 use super::{FieldError, Submission, files, integer, invalid, parents, permille, resources, small, unavailable};
 
 /// The hint for a request that needs a later feature level.
 pub const RAISE_LEVEL: &str = "When all nodes run this build: ciro-coordinator cluster feature-level --raise";
-
-/// Maximum length of a job's name in bytes, which is that of a file's name on Linux.
-pub const JOB_NAME_MAX: usize = 255;
 
 pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldError> {
     let grace = submission.disconnect_grace_secs.map(|secs| {
@@ -27,13 +25,17 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let is_exit_final = submission.retry.as_ref().is_some_and(|retry| retry.exit_is_final == Some(true));
     let exit = is_exit_final.then_some(Ok(JobExtension::ExitIsFinal));
     let factor = submission.max_price_factor.map(price_factor);
-    let name = submission.name.as_deref().map(name);
+    let name = submission.name.as_deref().map(|name| label("name", name).map(JobExtension::Name));
+    let map = submission.map.as_deref().map(|map| label("map", map).map(JobExtension::Map));
+    let stages = submission.stages.as_deref().filter(|all| !all.is_empty());
+    let stages = stages.map(|all| super::stages::checked(all).map(JobExtension::Stages));
     let warm = submission.keep_warm_secs.map(|secs| {
         let secs = integer("keep_warm_secs", Some(secs), 1..=ciro_domain::keep_warm::SECS_MAX.into(), 0)?;
         Ok(JobExtension::KeepWarmSecs(small(secs)))
     });
 
-    let simple = [name, grace, attachments, env, secrets, metered, exit, factor, warm].into_iter().flatten();
+    let simple =
+        [name, grace, attachments, env, secrets, metered, exit, factor, warm, map, stages].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
     let others = others.chain(files::shared_uris(submission)?);
@@ -53,13 +55,6 @@ fn price_factor(factor: f64) -> Result<JobExtension, FieldError> {
         return Err(invalid("max_price_factor", detail));
     }
     Ok(JobExtension::MaxPriceFactor(permille(factor)))
-}
-
-fn name(name: &str) -> Result<JobExtension, FieldError> {
-    if !(1..=JOB_NAME_MAX).contains(&name.len()) || name.contains(char::is_control) {
-        return Err(invalid("name", format!("name must have 1 to {JOB_NAME_MAX} bytes, without control characters")));
-    }
-    Ok(JobExtension::Name(name.into()))
 }
 
 /// Checks that a cluster at this feature level can store the job.

@@ -17,6 +17,7 @@ mod files;
 mod fingerprint;
 mod input;
 pub mod json_format;
+mod labels;
 mod model;
 mod of_spec;
 mod parents;
@@ -30,6 +31,7 @@ mod resources;
 mod serialized;
 pub mod settlement;
 pub mod spec_file;
+pub mod stages;
 mod trust;
 mod weights;
 
@@ -45,9 +47,10 @@ use ciro_domain::chain::SettlementTerms;
 use ciro_domain::job::{REDUNDANCY_MAX, TIMEOUT_MAX_SECS};
 use ciro_domain::{JobSpec, Price, Timestamp};
 use decode::Int;
-pub use extensions::{JOB_NAME_MAX, RAISE_LEVEL, check_level};
+pub use extensions::{RAISE_LEVEL, check_level};
 pub use files::AttachmentDto;
 pub use input::InputDto;
+pub use labels::{JOB_NAME_MAX, names_schema};
 pub use rejected::{Rejected, code};
 pub use requirements::{RequirementsDto, RetryDto};
 use requirements::{requirements, retry};
@@ -121,7 +124,7 @@ pub struct Submission {
     /// cost up to `max_price`, and only workers whose output is the job's are paid.
     #[schema(value_type = Option<u8>, minimum = 1, maximum = 5, default = 1)]
     pub redundancy: Option<Int>,
-    #[schema(schema_with = tags_schema)]
+    #[schema(schema_with = labels::tags_schema)]
     pub tags: Option<Vec<String>>,
     /// The client's account on chain. For settled jobs, it is only allowed if the cluster charges clients.
     #[schema(pattern = "^0x0?[0-7]?[0-9a-fA-F]{1,62}$", example = "0x1f")]
@@ -210,6 +213,12 @@ pub struct Submission {
     /// follow the protocol in docs/reference/warm.md. Needs feature level 6.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 3600)]
     pub keep_warm_secs: Option<Int>,
+    /// A label for all jobs of one map, such as its key. Like `name`, it is not compared. Needs feature level 7.
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$")]
+    pub map: Option<String>,
+    /// The batches from which the parents were taken, and their own `stages`. Not compared. Needs feature level 7.
+    #[schema(max_items = 64)]
+    pub stages: Option<Vec<stages::StageDto>>,
 }
 
 /// An error in a field.
@@ -476,24 +485,6 @@ pub fn small<T: TryFrom<u64> + Default>(value: u64) -> T {
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the range check bounds it")]
 fn permille(value: f64) -> u32 {
     (value * 1_000.0).round() as u32
-}
-
-fn tags_schema() -> utoipa::openapi::schema::Array {
-    names_of(TAGS_MAX)
-}
-
-pub fn names_schema() -> utoipa::openapi::schema::Array {
-    names_of(NAMES_MAX)
-}
-
-fn names_of(most: usize) -> utoipa::openapi::schema::Array {
-    use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, SchemaType, Type};
-    let name = ObjectBuilder::new().schema_type(Type::String).min_length(Some(1)).max_length(Some(NAME_CHARS));
-    ArrayBuilder::new()
-        .schema_type(SchemaType::from_iter([Type::Array, Type::Null]))
-        .items(name)
-        .max_items(Some(most))
-        .build()
 }
 
 #[cfg(test)]

@@ -128,7 +128,9 @@ impl Submission {
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::SaveGraceSecs(secs) => self.save_grace_secs = int(*secs),
             E::KeepWarmSecs(secs) => self.keep_warm_secs = int(*secs),
-            E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) => {}
+            E::Map(key) => self.map = Some(key.to_string()),
+            E::Stages(all) => self.stages = Some(all.iter().map(super::stages::StageDto::of).collect()),
+            E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) | E::Raised(_) => {}
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
             E::ModelLimits(limits) => self.model_limits = Some(super::model::ModelLimitsDto::of(*limits)),

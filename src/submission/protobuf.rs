@@ -71,6 +71,8 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         entrypoint: job.entrypoint,
         input_of: job.input_of,
         allow_failed_parents: job.allow_failed_parents,
+        map: None,
+        stages: None,
     };
     (submission, job.payload.map(Vec::from))
 }

@@ -91,6 +91,7 @@ impl Things {
             .replace("/upload", "/upload?size=0");
         match pattern {
             "/jobs/cancel" | "/jobs/retry" => path + "?tag=none",
+            "/batches" | "/batches/open" | "/batches/members" => path + "?tag=none",
             "/jobs/keyed" => path + "?key=none",
             "/jobs/results" => format!("{path}?ids={id}"),
             _ => path,
@@ -104,6 +105,8 @@ impl Things {
             "/jobs/batch" => json!([{"type": "nobody", "payload": ""}]),
             "/workers" => json!({"id": ciro_domain::PeerId([7; 32]).to_string(), "capabilities": capabilities}),
             "/cluster/members" => json!({"node_id": self.node}),
+            "/batches/open" => json!({"members": 0, "name_bytes": 0}),
+            "/batches/members" => json!({"members": []}),
             "/jobs/replace" => json!({"ids": []}),
             "/jobs/{id}/compare" => json!({"type": "sha256", "payload": ""}),
             "/access/login" => json!({"secret": "0".repeat(64), "key": "0".repeat(64)}),

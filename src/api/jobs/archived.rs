@@ -64,7 +64,7 @@ pub(super) fn fill(
             (None, None) => return Ok(()),
             (Some(job), other) if other.is_none_or(|id| job.id <= id) => {
                 let id = job.id;
-                if !page.push(id.0, || JobBody::of(view, job)) {
+                if !page.push(id.0, || filter.body(view, job)) {
                     return Ok(());
                 }
                 hot.next();
@@ -98,7 +98,7 @@ fn push_cold(
     let found = if view.job(id).is_some() { None } else { client.archived(id)? };
     match found {
         Some(archived) if filter.takes(&archived.job) => {
-            page.push(id.0, || JobBody::of_archived(view, archived, false));
+            page.push(id.0, || filter.archived_body(view, archived, false));
         }
         _ => page.passed(id.0),
     }

@@ -18,6 +18,7 @@ use super::checks::CheckBody;
 use super::error_body::ErrorBody;
 use super::inputs::{self, AttachmentBody};
 use super::inputs::{InputBody, RetryBody};
+use super::membership::MemberBody;
 use super::requirements::RequirementsBody;
 use super::runs::RunBody;
 use crate::access::Authorized;
@@ -69,10 +70,21 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     check_of: Option<String>,
-    /// Only if its client has replaced the job, which then is no longer a part of its batch.
+    /// Only if the job has left all its batches. In a list with `tag`: if it has left that batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     replaced: Option<bool>,
+    /// Only in a list with `tag`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    in_batch: Option<MemberBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    map: Option<String>,
+    /// Only if calls of a Python function have failed in this completed job: their number, as its worker reports it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    raised_calls: Option<u32>,
     /// Price of the award, in the smallest unit of the token. With redundancy, the sum over the workers; after
     /// completion, only of those whose result is the job's, because the others are not paid.
     price: Option<String>,
@@ -135,7 +147,6 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     after: Option<Vec<String>>,
-
     /// The job whose output is the input. Until that has completed, `input` has the size 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, format = "uuid")]
@@ -287,7 +298,8 @@ impl JobBody {
             worker_trusted: job.is_result_trusted(),
             check: CheckBody::of(state, job),
             check_of: job.spec.check_of().map(|of| of.job.to_string()),
-            replaced: state.replaced().contains(job.id).then_some(true),
+            replaced: state.batches().has_left(job, None).then_some(true),
+            raised_calls: Some(job.raised_calls()).filter(|calls| *calls > 0),
             price: job.price().map(|price| price.to_string()),
             owed: job.total_owed().map(|owed| owed.to_string()),
             hourly_part: bill::hourly_part(job).map(|part| part.to_string()),
@@ -328,6 +340,7 @@ impl JobBody {
         Self {
             r#type: spec.kind.clone(),
             name: spec.name().map(str::to_owned),
+            map: spec.map().map(str::to_owned),
             priority: spec.priority,
             max_attempts: spec.retry.max_attempts,
             max_price_factor: spec.max_price_factor().map(json_format::fraction),
@@ -359,6 +372,14 @@ impl JobBody {
             client_address: spec.client_address.as_deref().map(str::to_owned),
             ..Self::default()
         }
+    }
+
+    /// For a list that may be that of one tag.
+    #[must_use]
+    pub fn in_batch(self, state: &State, job: &Job, tag: Option<&str>) -> Self {
+        let Some(tag) = tag else { return self };
+        let replaced = state.batches().has_left(job, Some(tag)).then_some(true);
+        Self { replaced, in_batch: MemberBody::of(state, job, tag), ..self }
     }
 
     /// Adds what only some callers may see.
@@ -397,7 +418,7 @@ fn is_output_stored(state: &State, job: &Job) -> Option<bool> {
     has_large_output.then(|| state.stored_output(job).is_some())
 }
 
-fn client_name(state: &State, source: Source) -> Option<&str> {
+pub(super) fn client_name(state: &State, source: Source) -> Option<&str> {
     if let Source::Client(client) = source { state.access().client_name(client) } else { None }
 }
 

@@ -96,7 +96,7 @@ fn matching(
     let applies = |job: &Job| match change {
         _ if job.spec.check_of().is_some() => false,
         Change::Cancel => !job.state.is_final(),
-        Change::Retry if state.replaced().contains(job.id) => false,
+        Change::Retry if state.batches().has_left(job, filter.tag.as_deref()) => false,
         Change::Retry => job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now),
     };
     let jobs = state.jobs_after(after(request).map(JobId)).filter(|job| applies(job) && filter.takes(job));

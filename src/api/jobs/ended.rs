@@ -129,7 +129,7 @@ impl Listing {
             let Some((archived, is_old)) = job.filter(|(archived, _)| self.filter.takes(&archived.job)) else {
                 continue;
             };
-            if !self.page.push(cursor_of(key), || JobBody::of_archived(&self.view, archived, is_old)) {
+            if !self.page.push(cursor_of(key), || self.filter.archived_body(&self.view, archived, is_old)) {
                 return;
             }
         }

@@ -6,20 +6,21 @@ use std::ops::Range;
 use ciro_base::clock;
 use ciro_database::JobQuery;
 use ciro_domain::access::ClientId;
+use ciro_domain::archive::Archived;
+use ciro_domain::batches::Batches;
 use ciro_domain::ends::EndKey;
 use ciro_domain::job::Source;
-use ciro_domain::replaced::Replaced;
-use ciro_domain::{Job, JobId, JobState, Timestamp, WorkerId};
+use ciro_domain::{Job, JobId, JobState, State, Timestamp, WorkerId};
 use ciro_submission::address;
 
-use super::body::worker_of;
+use super::body::{JobBody, worker_of};
 use super::callback::CallbackBody;
 use crate::access::Scope;
 use crate::json_format;
 use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
 
-pub(super) fn params() -> [Param; 19] {
+pub(super) fn params() -> [Param; 21] {
     let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
     let callbacks = vec!["not_due", "waiting", "delivered", "given_up"];
     [
@@ -52,7 +53,17 @@ pub(super) fn params() -> [Param; 19] {
         Param::new("exit_code", Kind::Integer { min: 0, max: 255 }, "Only jobs whose command failed with this code."),
         Param::new("callback", Kind::Choice(callbacks), "Only jobs whose callback is in this state."),
         Param::new("checks", Kind::Choice(vec!["true"]), "Only jobs that check the result of another."),
-        Param::new("replaced", Kind::Choice(vec!["false"]), "Only jobs that their client has not replaced."),
+        Param::new(
+            "replaced",
+            Kind::Choice(vec!["false"]),
+            "Only jobs that have not left the batch of tag, or all their batches.",
+        ),
+        Param::new("map", Kind::Text(255), "Only jobs of the map with this key."),
+        Param::new(
+            "raised",
+            Kind::Choice(vec!["true"]),
+            "Only completed jobs in which calls of a function have failed.",
+        ),
         Param::new("since", Kind::Time, "Only jobs submitted at or after this time."),
         Param::new("until", Kind::Time, "Only jobs that ended before this time."),
     ]
@@ -67,14 +78,17 @@ pub(super) struct Filter {
     search: Option<(String, Option<IdPart>)>,
     /// The jobs that pass the filters which depend on other jobs or on workers: see [`Self::narrowed`].
     pub only: Option<BTreeSet<JobId>>,
-    pub left_out: Replaced,
+    /// Set if jobs that have left their batches are not wanted.
+    pub batches: Option<Batches>,
+    map: Option<String>,
+    only_raised: bool,
     error: Option<String>,
     exit_code: Option<u64>,
     callback: Option<String>,
     kind: Option<String>,
     worker: Option<Option<WorkerId>>,
     client: Option<String>,
-    tag: Option<String>,
+    pub tag: Option<String>,
     only_checks: bool,
     since: Option<Timestamp>,
     until: Option<Timestamp>,
@@ -87,7 +101,7 @@ impl Filter {
         let owned = |name| request.text(name).map(str::to_owned);
         let dead = request.text("dead") == Some("true");
         let wants_ended = request.text("order") == Some("ended") || request.text("until").is_some();
-        let is_about_ends = ["id", "name", "search", "pipeline", "error", "exit_code", "callback"]
+        let is_about_ends = ["id", "name", "search", "pipeline", "error", "exit_code", "callback", "raised"]
             .iter()
             .any(|name| request.text(name).is_some());
         let usual = if wants_ended || is_about_ends { "all" } else { "active" };
@@ -104,7 +118,9 @@ impl Filter {
             name: owned("name"),
             search: request.text("search").map(|text| (text.to_owned(), IdPart::parse(text))),
             only: ["reason", "pipeline", "level"].iter().find_map(|name| request.text(name)).map(|_| BTreeSet::new()),
-            left_out: Replaced::default(),
+            batches: None,
+            map: owned("map"),
+            only_raised: request.text("raised").is_some(),
             error: owned("error"),
             exit_code: request.integer("exit_code"),
             callback: owned("callback"),
@@ -141,9 +157,23 @@ impl Filter {
             && self.kind.as_ref().is_none_or(|kind| *kind == job.spec.kind)
             && self.client.as_ref().is_none_or(|client| is_of_client(job, client))
             && self.tag.as_ref().is_none_or(|tag| job.spec.tags.contains(tag))
+            && self.batches.as_ref().is_none_or(|batches| !batches.has_left(job, self.tag.as_deref()))
+            && self.map.as_deref().is_none_or(|map| job.spec.map() == Some(map))
+            && (!self.only_raised || job.raised_calls() > 0)
             && self.since.is_none_or(|since| job.submitted_at >= since)
             && self.until.is_none_or(|until| job.finished_at.is_some_and(|ended| ended < until))
             && self.worker.is_none_or(|worker| worker.is_some_and(|worker| runs_on(job, worker)))
+    }
+
+    /// A job as the list shows it.
+    pub(super) fn body(&self, state: &State, job: &Job) -> JobBody {
+        JobBody::of(state, job).in_batch(state, job, self.tag.as_deref())
+    }
+
+    /// See [`JobBody::of_archived`].
+    pub(super) fn archived_body(&self, state: &State, archived: Archived, is_old: bool) -> JobBody {
+        let job = archived.job.clone();
+        JobBody::of_archived(state, archived, is_old).in_batch(state, &job, self.tag.as_deref())
     }
 
     /// The positions at which finished jobs of the list can be.
@@ -170,7 +200,6 @@ impl Filter {
     pub(super) fn may_take(&self, id: JobId, state: JobState) -> bool {
         self.id.is_none_or(|part| part.is_in(id))
             && self.states.contains(&state)
-            && !self.left_out.contains(id)
             && self.only.as_ref().is_none_or(|only| only.contains(&id))
     }
 

@@ -58,7 +58,7 @@ fn page(view: &State, context: &Context, too_low: &TooLow, request: &Request) ->
 
 fn fill<'a>(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, jobs: impl Iterator<Item = &'a Arc<Job>>) {
     for job in jobs.filter(|job| filter.takes(job)) {
-        if !page.push(job.id.0, || JobBody::of(view, job)) {
+        if !page.push(job.id.0, || filter.body(view, job)) {
             return;
         }
     }

@@ -11,7 +11,7 @@ impl Filter {
     /// Applies `replaced`.
     pub(super) fn without_replaced(mut self, request: &Request, state: &State) -> Self {
         if request.text("replaced").is_some() {
-            self.left_out = state.replaced().clone();
+            self.batches = Some(state.batches().clone());
         }
         self
     }

@@ -31,7 +31,7 @@ pub(super) fn fill(page: &mut Page<JobBody, 16>, view: &State, filter: &Filter, 
     }
     jobs.sort_unstable_by_key(|(key, _)| *key);
     for (key, job) in jobs {
-        if !page.push(key, || JobBody::of(view, &job)) {
+        if !page.push(key, || filter.body(view, &job)) {
             return;
         }
     }

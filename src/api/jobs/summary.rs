@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_domain::batches::Outdated;
 use ciro_domain::{Job, JobId, JobState, State, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -13,8 +14,9 @@ use warp::reply::Response;
 use super::error_body::ErrorBody;
 use super::explain::Reasons;
 use super::filter::{self, Filter};
+use super::membership;
 use super::too_low::{self, TooLow};
-use super::totals::{Batches, Counts, TaggedJobs, Totals, by_state};
+use super::totals::{Batches, Counts, MapJobs, TaggedJobs, Totals, by_state};
 use crate::access::{Need, Scope};
 use crate::problem::Problem;
 use crate::request::Request;
@@ -47,6 +49,13 @@ pub struct Summary {
     failed: Vec<GroupBody>,
     /// The 50 tags that were used last.
     batches: Vec<TaggedJobs>,
+    /// The 50 maps that were submitted last.
+    maps: Vec<MapJobs>,
+    /// The calls of Python functions that have failed in completed jobs.
+    raised_calls: u64,
+    /// With a filter: the jobs that were made from results that are no longer current, and one of the reasons.
+    outdated: usize,
+    outdated_reason: Option<String>,
     /// Null without a filter.
     totals: Option<Totals>,
 }
@@ -106,9 +115,7 @@ fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Reque
     let (mut counts, mut jobs) = (Counts::default(), Vec::new());
     for job in state.jobs_after(None).filter(|job| filter.takes(job)) {
         counts[job.state as usize] += 1;
-        if !state.replaced().contains(job.id) {
-            batches.add(job);
-        }
+        batches.add(state, job);
         jobs.push(&**job);
         match (job.state, &job.error) {
             (JobState::Failed, Some(error)) => failed.add(job, &error.code, error.exit_code()),
@@ -117,13 +124,24 @@ fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Reque
         }
     }
     let totals = filter::is_given(request).then(|| Totals::of(state, &jobs, context.client.log_now()));
+    let outdated = |job| outdated(state, job, filter.tag.as_deref());
+    let outdated: Vec<_> = jobs.iter().copied().filter(|_| totals.is_some()).filter_map(outdated).collect();
     Summary {
         counts: by_state(counts),
         waiting: waiting.largest(state),
         failed: failed.largest(state),
-        batches: batches.newest(),
+        batches: batches.newest_tags(state),
+        maps: batches.newest_maps(),
+        raised_calls: jobs.iter().map(|job| u64::from(job.raised_calls())).sum(),
+        outdated: outdated.len(),
+        outdated_reason: outdated.first().copied().map(membership::reason),
         totals,
     }
+}
+
+/// In the batch of `tag`, or else of the job's first tag.
+fn outdated<'a>(state: &'a State, job: &'a Job, tag: Option<&str>) -> Option<Outdated<'a>> {
+    state.outdated(job, tag.or(job.spec.tags.first().map(String::as_str))?)
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {

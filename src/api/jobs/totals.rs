@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::batches::Place;
 use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::job::Source;
 use ciro_domain::{Job, JobState, Price, State, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::body::client_name;
 use crate::json_format;
 
 const BATCHES_MAX: usize = 50;
@@ -70,6 +73,24 @@ fn left_secs(jobs: &[&Job], now: Timestamp) -> Option<u64> {
 pub(super) struct TaggedJobs {
     tag: String,
     counts: BTreeMap<&'static str, usize>,
+    /// An update has not finished, or a member was made from results that are no longer current.
+    needs_update: bool,
+    /// The members that an update has chosen, and that have left memory.
+    not_counted: usize,
+    raised_calls: u64,
+    #[schema(format = DateTime)]
+    last_submitted_at: String,
+}
+
+/// The jobs of one client's map.
+#[derive(Serialize, ToSchema)]
+pub(super) struct MapJobs {
+    map: String,
+    client: Option<String>,
+    /// The name of one of its jobs, which is usually that of the function.
+    name: Option<String>,
+    counts: BTreeMap<&'static str, usize>,
+    raised_calls: u64,
     #[schema(format = DateTime)]
     last_submitted_at: String,
 }
@@ -81,27 +102,83 @@ pub(super) fn by_state(counts: Counts) -> BTreeMap<&'static str, usize> {
 }
 
 #[derive(Default)]
-pub(super) struct Batches<'a>(BTreeMap<&'a str, (Timestamp, Counts)>);
+struct Tally<'a> {
+    last: Timestamp,
+    counts: Counts,
+    raised_calls: u64,
+    name: Option<&'a str>,
+    /// For a tag: the members that an update has chosen, and the clients of all.
+    listed: usize,
+    sources: Vec<Source>,
+    is_outdated: bool,
+}
+
+impl<'a> Tally<'a> {
+    fn add(&mut self, job: &'a Job) {
+        self.last = job.submitted_at.max(self.last);
+        self.counts[job.state as usize] += 1;
+        self.raised_calls += u64::from(job.raised_calls());
+        self.name = self.name.or(job.spec.name());
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Batches<'a> {
+    tags: BTreeMap<&'a str, Tally<'a>>,
+    /// By key and client.
+    maps: BTreeMap<(&'a str, Option<&'a str>), Tally<'a>>,
+}
 
 impl<'a> Batches<'a> {
-    pub fn add(&mut self, job: &'a Job) {
+    pub fn add(&mut self, state: &'a State, job: &'a Job) {
         for tag in &job.spec.tags {
-            let (last, counts) = self.0.entry(tag).or_default();
-            *last = job.submitted_at.max(*last);
-            counts[job.state as usize] += 1;
+            let place = state.batches().place(job, tag);
+            if matches!(place, Place::Left) {
+                continue;
+            }
+            let tally = self.tags.entry(tag).or_default();
+            tally.add(job);
+            tally.listed += usize::from(matches!(place, Place::Listed(..)));
+            tally.is_outdated = tally.is_outdated || state.outdated(job, tag).is_some();
+            if !tally.sources.contains(&job.source) {
+                tally.sources.push(job.source);
+            }
+        }
+        if let Some(map) = job.spec.map() {
+            self.maps.entry((map, client_name(state, job.source))).or_default().add(job);
         }
     }
 
-    pub fn newest(self) -> Vec<TaggedJobs> {
-        let mut all = Vec::from_iter(self.0);
-        all.sort_by_key(|(_, (last, _))| std::cmp::Reverse(*last));
-        let listed = all.into_iter().take(BATCHES_MAX);
-        listed
-            .map(|(tag, (last, counts))| TaggedJobs {
-                tag: tag.to_owned(),
-                counts: by_state(counts),
-                last_submitted_at: json_format::time(last),
-            })
-            .collect()
+    pub fn newest_tags(&self, state: &State) -> Vec<TaggedJobs> {
+        let body = |(tag, tally): (&&str, &Tally<'_>)| {
+            let lists = || tally.sources.iter().filter_map(|source| state.batches().list(*source, tag));
+            TaggedJobs {
+                tag: (*tag).to_owned(),
+                counts: by_state(tally.counts),
+                needs_update: tally.is_outdated || lists().any(|list| list.is_open),
+                not_counted: lists().map(|list| list.members().len()).sum::<usize>().saturating_sub(tally.listed),
+                raised_calls: tally.raised_calls,
+                last_submitted_at: json_format::time(tally.last),
+            }
+        };
+        newest(&self.tags).map(body).collect()
     }
+
+    pub fn newest_maps(&self) -> Vec<MapJobs> {
+        let body = |((map, client), tally): (&(&str, Option<&str>), &Tally<'_>)| MapJobs {
+            map: (*map).to_owned(),
+            client: client.map(str::to_owned),
+            name: tally.name.map(str::to_owned),
+            counts: by_state(tally.counts),
+            raised_calls: tally.raised_calls,
+            last_submitted_at: json_format::time(tally.last),
+        };
+        newest(&self.maps).map(body).collect()
+    }
+}
+
+fn newest<'a, K>(all: &'a BTreeMap<K, Tally<'a>>) -> impl Iterator<Item = (&'a K, &'a Tally<'a>)> {
+    let mut all = Vec::from_iter(all);
+    all.sort_by_key(|(_, tally)| std::cmp::Reverse(tally.last));
+    all.into_iter().take(BATCHES_MAX)
 }

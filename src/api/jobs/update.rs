@@ -1,10 +1,10 @@
-//! The routes with which a client brings a batch up to date: it compares each input with its job, submits those that
-//! differ, and then replaces their earlier jobs.
+//! The routes with which an update compares each input with its job. Clients of version 0.5.0 then replace the earlier
+//! jobs, and later ones set [the members](super::batches).
 
 use ciro_domain::access::Right;
 use ciro_domain::feature_level::OFFERS;
 use ciro_domain::files::URI;
-use ciro_domain::{Command, Job, JobId};
+use ciro_domain::{Command, Job, JobId, JobState};
 use ciro_submission::{Submission, ValidSubmission};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -43,6 +43,8 @@ pub(super) fn routes(limits: &Limits) -> [Route; 2] {
 struct Compared {
     /// Whether input and options are equal. The name, the deadline and the values of secrets do not count.
     same: bool,
+    /// Whether the job has completed, and differs at most in time limits, prices, priority, retries and tags.
+    same_output: bool,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -67,7 +69,16 @@ async fn compare(api: Api, request: Request) -> Result<Response, Problem> {
         checked.spec.require_trusted();
     }
     prepaid.map_or(Ok(()), |prepaid| prepaid.mark(&mut checked.spec))?;
-    respond::json(&Compared { same: read_job(&api, id, |_, job| is_same(checked, job)).await? })
+    let job = read_job(&api, id, |_, job| job.clone()).await?;
+    let is_whole = job.state == JobState::Completed && job.spec.lacking_parents().all(|id| has_no_output(&api, id));
+    let same_output = is_whole && checked.spec.gives_same_output(&job.spec);
+    respond::json(&Compared { same: is_same(checked, &job), same_output })
+}
+
+/// A failed parent may have been retried since its child has run.
+fn has_no_output(api: &Api, id: JobId) -> bool {
+    let state = api.client().read(|state| Some(state.job(id)?.state)).or_else(|| api.client().archived_state(id));
+    matches!(state, None | Some(JobState::Failed | JobState::Cancelled))
 }
 
 /// An input may be named by its digest, although the job has got it inline.

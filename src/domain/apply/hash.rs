@@ -53,7 +53,7 @@ impl State {
             absorb(&mut hash, &mut buffer, &(id, self.access.token(*id)));
         }
         for id in &touched.replaced {
-            absorb(&mut hash, &mut buffer, &(id, self.replaced.0.get(id)));
+            absorb(&mut hash, &mut buffer, &(id, self.batches.replaced.0.get(id)));
         }
         for id in &touched.tickets {
             absorb(&mut hash, &mut buffer, &(id, self.access.ticket(*id)));
@@ -163,6 +163,14 @@ impl State {
             absorb(hash, buffer, &(self.binding(*client), self.excess(*client)));
         }
         touched.payments.iter().for_each(|id| absorb(hash, buffer, &self.books().correction(*id)));
+        for key in &touched.lists {
+            let list = self.batches.lists.get(key);
+            absorb(
+                hash,
+                buffer,
+                &(key, list.map(|it| (it.revision, it.is_open, it.digest, it.entry_bytes, &it.stages))),
+            );
+        }
     }
 
     /// Hashes the counters, tracked transactions and items to retry. Settlements are hashed one by one, when they

@@ -180,20 +180,9 @@ impl Applier<'_> {
         }
     }
 
-    pub(super) fn replace(&mut self, id: JobId) -> Reply {
-        if self.state.replaced.contains(id) {
-            return Ok(Applied::Unchanged);
-        }
-        if self.state.job(id).is_some_and(|job| !job.state.is_final()) {
-            self.cancel(id, "replaced by its client")?;
-        }
-        for stale in self.state.stale_marks_after(id) {
-            self.state.replaced.0.remove(&stale);
-            self.touched.replaced.insert(stale);
-        }
-        self.state.replaced.0.insert(id, self.state.now);
-        self.touched.replaced.insert(id);
-        Ok(Applied::Replaced)
+    pub(super) fn note_raised(&mut self, id: JobId, raised: crate::calls::Raised) -> Reply {
+        self.current_run(id, raised.attempt, None)?;
+        self.change(id, |job| job.note_raised(raised))
     }
 
     /// If the job's balance cannot pay for the award, that is noted, and the job is unchanged.

@@ -95,6 +95,7 @@ impl Applier<'_> {
             return Applied::Unchanged;
         }
         self.touched.archive = true;
+        self.forget_lists(super::batches::LIST_KEPT_MS);
         Applied::Retained { removed }
     }
 }

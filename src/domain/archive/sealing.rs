@@ -52,7 +52,7 @@ impl State {
             (self.now, self.applied, self.applied_term, self.hash);
         beside.chain.counters = self.chain.counters.clone();
         beside.files = self.files.clone();
-        beside.replaced = self.replaced.clone();
+        beside.batches = self.batches.clone();
         beside.access.clients = self.access.clients.clone();
         beside.index.open = self.index.open;
         beside.jobs.insert(id, job);

@@ -66,4 +66,6 @@ pub(super) enum Section {
     Bound = 62,
     Excesses = 63,
     Corrections = 64,
+    ListCount = 65,
+    Lists = 66,
 }

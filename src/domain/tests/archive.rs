@@ -309,7 +309,7 @@ fn the_mark_of_a_replaced_job_lasts_as_long_as_the_job() {
     for n in [1, 6, 9, 9] {
         apply(&mut state, Command::Replace { job: job(n) }).unwrap();
     }
-    let marked = |state: &State| [1, 5, 6, 9].map(|n| reread(state).replaced().contains(job(n)));
+    let marked = |state: &State| [1, 5, 6, 9].map(|n| reread(state).batches().replaced.contains(job(n)));
     assert_eq!(marked(&state), [true, false, true, true], "job 1 is in the archive");
     assert_eq!([6, 9].map(|n| state.job(job(n)).unwrap().state), [JobState::Completed, JobState::Cancelled]);
 

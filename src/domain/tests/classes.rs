@@ -26,7 +26,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
     let outputs = OutputsOf { name: name.clone(), jobs: [job(1)].into(), is_directory: is_other };
     let check_of = CheckOf { job: job(1), lot: 1, claimed: is_other.then_some(FILE), repeats: None };
     vec![
-        vec![E::Name(name.as_str().into())],
+        vec![E::Name(name.as_str().into()), E::Map(name.as_str().into()), E::Stages([].into())],
         vec![E::DisconnectGraceSecs(1), E::ExitIsFinal, E::KeepWarmSecs(1)],
         vec![E::Attachments([file.clone()].into())],
         vec![E::Shared([file].into())],

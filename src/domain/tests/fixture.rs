@@ -105,9 +105,16 @@ pub(super) fn reread(state: &State) -> State {
     assert_eq!(read.files, state.files);
     assert_eq!(read.accounts, state.accounts);
     assert_eq!((&read.ledger, &read.access), (&state.ledger, &state.access));
-    assert_eq!(read.replaced.0, state.replaced.0);
+    assert_eq!((&read.batches.replaced.0, &read.batches.lists), (&state.batches.replaced.0, &state.batches.lists));
     assert_eq!(read.callbacks, state.callbacks);
     read
+}
+
+/// The memory of this process.
+pub(super) fn resident_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+    line.trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1_024
 }
 
 #[test]

@@ -90,6 +90,8 @@ fn kind(command: &Command) -> &'static str {
         Command::Vault(_) => "vault",
         Command::Model(_) => "model",
         Command::Replace { .. } => "replace",
+        Command::Batch(_) => "batch",
+        Command::Raised { .. } => "raised",
         Command::SetCurrency(_) => "set_currency",
     }
 }

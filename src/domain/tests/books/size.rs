@@ -7,7 +7,7 @@ use crate::apply::Position;
 use crate::archive::Retain;
 use crate::books::payouts::Payee;
 use crate::books::{BalanceChange, BooksCommand};
-use crate::tests::fixture::{bytes, complete, register, spec, submit};
+use crate::tests::fixture::{bytes, complete, register, resident_bytes, spec, submit};
 use crate::{Command, JobId, LogEntry, PeerId, Price, State, WorkerId};
 
 /// With the client that every test has, the list of tokens is full.
@@ -53,12 +53,6 @@ fn fill_journal(state: &mut State) {
         commit(state, [submit(job, spec(b""), b""), Command::Cancel { job, reason: String::new() }]);
         commit(state, [Command::Retain(Retain::Expire { before: state.now().after_ms(1) })]);
     }
-}
-
-fn resident_bytes() -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
-    line.trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1_024
 }
 
 #[test]

@@ -4,9 +4,11 @@
 
 use super::generator::{Dice, Generator};
 use crate::access::{AccessCommand, ClientId, Grant, Right, TicketCommand, TokenId};
+use crate::batches::{BatchCommand, BatchKey, Entry};
 use crate::books::payouts::{NewPayment, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
-use crate::feature_level::{BILLS, Rule};
+use crate::calls::Raised;
+use crate::feature_level::{BILLS, PEOPLE, Rule};
 use crate::{Command, Digest, LogEntry, Price, State, fixtures};
 
 /// The client of [`fixtures::create_token`].
@@ -22,6 +24,10 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
         entry.commands.extend(for_tickets(state, &mut generator.dice).map(Command::Access));
         entry.commands.extend(replacement(state, &mut generator.dice));
         entry.at = at.after_ms(if generator.dice.one_in(150) { 31 * 86_400_000 } else { 0 });
+    }
+    if state.level() >= PEOPLE {
+        entry.commands.extend(for_batches(state, &mut generator.dice));
+        entry.commands.splice(..0, raised(state, &mut generator.dice));
     }
     entry
 }
@@ -47,6 +53,28 @@ fn for_books(state: &State, dice: &mut Dice) -> Option<Command> {
 fn replacement(state: &State, dice: &mut Dice) -> Option<Command> {
     let jobs: Vec<_> = state.jobs_after(None).map(|job| job.id).collect();
     dice.one_in(40).then(|| dice.pick(&jobs)).flatten().map(|job| Command::Replace { job })
+}
+
+/// An update begins, or chooses some of all jobs.
+fn for_batches(state: &State, dice: &mut Dice) -> Vec<Command> {
+    let key = BatchKey { tag: ["a", "b"][dice.below(2) as usize].into(), client: None };
+    let commands = match dice.below(30) {
+        0 => vec![BatchCommand::Open { key, entry_bytes: dice.below(30) << 20 }],
+        1 => {
+            let chosen = state.jobs_after(None).filter(|_| dice.one_in(2));
+            let members: Vec<Entry> = chosen.map(|job| Entry { job: job.id, name: "name".into() }).collect();
+            BatchCommand::parts(&key, &[], &members, &[])
+        }
+        _ => vec![],
+    };
+    commands.into_iter().map(|command| Command::Batch(command.into())).collect()
+}
+
+/// For a job in any state, and often for an attempt that it does not have.
+fn raised(state: &State, dice: &mut Dice) -> Option<Command> {
+    let jobs: Vec<_> = state.jobs_after(None).map(|job| job.id).collect();
+    let raised = Raised { attempt: dice.below(3) as u32, calls: dice.below(5) as u32 };
+    dice.one_in(5).then(|| dice.pick(&jobs)).flatten().map(|job| Command::Raised { job, raised })
 }
 
 /// Few tickets, so that many are shown twice, too late, or for the wrong purpose.
