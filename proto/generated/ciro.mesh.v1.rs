@@ -545,6 +545,9 @@ pub struct Output {
     /// not 0: the size of an output that is stored on the worker; inline is empty
     #[prost(uint64, tag = "6")]
     pub kept_size: u64,
+    /// the calls of a Python function that have failed in this output; not signed
+    #[prost(uint32, tag = "7")]
+    pub raised_calls: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Failure {

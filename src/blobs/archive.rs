@@ -13,7 +13,7 @@ pub(crate) mod tests;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path, PathBuf};
@@ -112,6 +112,13 @@ pub(super) fn at(path: &Path) -> impl Fn(io::Error) -> Error {
 pub fn is_packed(file: &Path) -> bool {
     let mut first = [0; 512];
     File::open(file).and_then(|mut file| file.read_exact(&mut first)).is_ok() && first == *marker().as_bytes()
+}
+
+/// Reads one file with a short name, and skips the others. `None` if the bytes are no archive with that file.
+pub fn read_file<T>(archive: impl Read + Seek, name: &str, read: impl FnOnce(&mut dyn Read) -> T) -> Option<T> {
+    let mut archive = tar::Archive::new(archive);
+    let mut entries = archive.entries_with_seek().ok()?.raw(true).map_while(Result::ok);
+    entries.find(|entry| *entry.path_bytes() == *name.as_bytes()).map(|mut file| read(&mut file))
 }
 
 pub(super) fn marker() -> Header {

@@ -8,6 +8,7 @@ use ciro_base::wire::proto::mesh::v1::{self as proto, Report, report};
 use ciro_base::{clock, wire};
 use ciro_domain::Digest;
 use ciro_domain::attempt_end::{EARLY_MS, FailureKind};
+use ciro_domain::calls::FUNCTION_FILE;
 use ciro_domain::job::EXIT_CODE_PREFIX;
 use ciro_mesh::Identity;
 use tokio::sync::{mpsc, oneshot};
@@ -23,6 +24,7 @@ use super::running_attempts::{Cause, Key};
 use super::slots::{Claim, Slot, Slots, Turn};
 use super::stored_files::StoredFiles;
 use crate::checkpoints::Checkpoints;
+use crate::raised_calls;
 use crate::shared_files::SharedFiles;
 
 /// Longest failure detail in a report, in bytes. The end of the text is kept, after the exit code.
@@ -111,6 +113,7 @@ impl AttemptRunner {
         let (is_metered, model) =
             (work.extras.is_metered, work.extras.model.as_ref().map(|request| request.name.clone()));
         let is_result = self.executor.takes_result_from_stdout(&work);
+        let has_calls = work.extras.shared.iter().any(|item| item.name == FUNCTION_FILE);
         let ended = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
         let ended = self.output_policy.store_output(ended).await;
         let ended = self.unless_stopped(ended).await;
@@ -134,7 +137,8 @@ impl AttemptRunner {
         }
         drop(slot);
         let report = async {
-            if let Some(report) = self.report(&done, ended, is_short) {
+            let raised_calls = if has_calls { raised_calls::count(&ended, &self.output_policy.blobs).await } else { 0 };
+            if let Some(report) = self.report(&done, ended, raised_calls, is_short) {
                 self.hand_in(report, turn, may_repeat).await;
             }
         };
@@ -233,7 +237,7 @@ impl AttemptRunner {
         Ok(())
     }
 
-    fn report(&self, done: &Done, ended: AttemptResult, is_short: bool) -> Option<Report> {
+    fn report(&self, done: &Done, ended: AttemptResult, raised_calls: u32, is_short: bool) -> Option<Report> {
         let key @ (job, attempt) = done.key;
         let duration_ms = u64::try_from(done.worked.as_millis()).unwrap_or(u64::MAX);
         let outcome = match ended {
@@ -257,12 +261,14 @@ impl AttemptRunner {
                     info!(%job, attempt, bytes = bytes.len(), duration_ms, "done");
                 }
                 let sha256 = Digest::of(&bytes);
-                let output = proto::Output { inline: bytes, exit_code, duration_ms, ..proto::Output::default() };
+                let output =
+                    proto::Output { inline: bytes, exit_code, duration_ms, raised_calls, ..Default::default() };
                 report::Outcome::Output(self.signed(key, sha256, output))
             }
             AttemptResult::StoredOnWorker { sha256, size, exit_code } => {
                 info!(%job, attempt, bytes = size, duration_ms, "done, the output is stored on this worker");
-                let output = proto::Output { kept_size: size, exit_code, duration_ms, ..proto::Output::default() };
+                let output =
+                    proto::Output { kept_size: size, exit_code, duration_ms, raised_calls, ..Default::default() };
                 report::Outcome::Output(self.signed(key, sha256, output))
             }
         };

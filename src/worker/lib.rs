@@ -51,6 +51,7 @@ mod output_server;
 mod own_faults;
 pub mod price_list;
 pub mod pricing;
+mod raised_calls;
 mod registrar;
 mod reporter;
 pub mod resource_pool;

@@ -11,6 +11,7 @@
 mod admission;
 mod answers;
 mod precheck;
+mod raised_calls;
 mod standing;
 
 use std::collections::BTreeSet;
@@ -32,6 +33,7 @@ use ciro_mesh as mesh;
 use precheck::ReportCheck;
 use proto::report::Outcome;
 use proto::worker_request::Body;
+use raised_calls::RaisedCalls;
 pub use standing::Inquiries;
 
 /// How long a worker waits for a commit before it should try another node.
@@ -96,8 +98,9 @@ pub async fn serve(
             None => take_leave(client, worker).await,
         },
         Body::Finished(finished) => {
+            let raised = RaisedCalls::of(&finished);
             let reports = parse_finished(worker, finished).ok_or(MALFORMED)?;
-            take_reports(client, worker, reports, blame).await
+            take_reports(client, worker, reports, &raised, blame).await
         }
     };
     Ok(wire::encode(&proto::WorkerReply { is_crowd: is_crowd(), ..reply }))
@@ -175,6 +178,7 @@ async fn take_reports(
     client: &consensus::Handle,
     worker: WorkerId,
     reports: Vec<Command>,
+    raised: &RaisedCalls,
     blame: impl Fn(&'static str),
 ) -> proto::WorkerReply {
     if let Some(reply) = client.read(|state| refuse_unregistered(state, worker, reports.len())) {
@@ -203,7 +207,9 @@ async fn take_reports(
         Command::FailAfter { fail, .. } if client.read(State::level) < MARKET => Command::Fail(fail),
         report => report,
     });
-    let open: Vec<Vec<Command>> = open.map(|report| answers::checked(client, report)).collect();
+    let commands =
+        |report| raised.note_for(client, &report).into_iter().chain(answers::checked(client, report)).collect();
+    let open: Vec<Vec<Command>> = open.map(commands).collect();
     let counts: Vec<usize> = open.iter().map(Vec::len).collect();
     let committed =
         submit(client, open.into_iter().flatten().collect(), COMMIT_LIMIT.saturating_sub(begun.elapsed())).await;
@@ -316,6 +322,7 @@ mod tests {
             duration_ms: 5,
             signature: signature.into(),
             kept_size: 0,
+            raised_calls: 0,
         };
         proto::Report { attempt: Some(wire::attempt_ref(JOB, said_attempt)), outcome: Some(Outcome::Output(output)) }
     }

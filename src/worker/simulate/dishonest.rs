@@ -138,7 +138,7 @@ impl DishonestWorker {
         };
         let signature = key.sign(&wire::signed_result(job, attempt, &digest)).into();
         let sha256 = Bytes::copy_from_slice(&digest.0);
-        let output = proto::Output { inline: output, sha256, exit_code: 0, duration_ms: 1, signature, kept_size: 0 };
+        let output = proto::Output { inline: output, sha256, duration_ms: 1, signature, ..Default::default() };
         let attempt = Some(wire::attempt_ref(job, attempt));
         proto::Report { attempt, outcome: Some(proto::report::Outcome::Output(output)) }
     }
