@@ -6,7 +6,8 @@ use super::bill::{self, Bill};
 use super::client::{Client, fresh, job_path};
 use super::coverage::{Coverage, warn_of_removed_jobs};
 use super::error::Failure;
-use super::groups::{Selection, filtered, without_checks};
+use super::groups::{Selection, without_checks};
+use super::job_list::{Fields, filtered};
 use super::output::{self, say};
 use super::wait::warn_of_unused_time;
 use super::{Remote, bill_by_worker};
@@ -56,7 +57,7 @@ async fn selected(
     }
     let Some(group) = selection.group() else { return Ok(jobs) };
     for list in lists {
-        jobs.extend(filtered(client, group, *list, remote).await?);
+        jobs.extend(filtered(client, group, *list, Fields::of(remote)).await?);
     }
     without_checks(jobs, group)
 }

@@ -2,20 +2,20 @@
 //!
 //! A tag or a client stands for the jobs that have it when the command begins, however many they are.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::plural::counted_as;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
 use super::Remote;
+use super::batch::{self, Batch};
 use super::bill::{self, Bill};
 use super::client::{Call, Client, fresh, job_path};
 use super::coverage::{Coverage, warn_of_removed_jobs};
 use super::error::{Failure, Kind};
+use super::job_list::{COLUMNS, Fields, Group, filtered};
 use super::output::{self, say};
-use super::pages::pages_from;
 use super::submission_log::interrupted;
 use super::wait::{Limit, is_final, judge, wait_for};
 
@@ -24,22 +24,6 @@ const LAST_LOOK: Duration = Duration::from_secs(2);
 
 /// Number of parallel requests.
 const AT_ONCE: usize = 32;
-
-/// Jobs that are listed before those fields are dropped that no table shows.
-const PAGE: usize = 1_000;
-
-/// The columns of a list of jobs.
-pub(super) const COLUMNS: &[(&str, &str)] = &[
-    ("id", "id"),
-    ("type", "type"),
-    ("state", "state"),
-    ("priority", "priority"),
-    ("attempt", "attempt"),
-    ("worker", "worker_id"),
-    ("price", "price"),
-    ("submitted", "submitted_at"),
-    ("finished", "finished_at"),
-];
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
@@ -55,12 +39,13 @@ pub struct Selection {
     client: Option<String>,
 }
 
-/// The name and the value of the filter that selects a group of jobs.
-pub(super) type Group<'a> = (&'static str, &'a str);
-
 impl Selection {
     pub fn group(&self) -> Option<Group<'_>> {
         self.tag.as_deref().map(|tag| ("tag", tag)).or(self.client.as_deref().map(|client| ("client", client)))
+    }
+
+    pub fn tag(&self) -> Option<&str> {
+        self.tag.as_deref()
     }
 
     /// The id, if exactly one job is named.
@@ -69,13 +54,13 @@ impl Selection {
     }
 }
 
-/// All jobs of a group without their checks and those that were replaced, in the order of their submission.
+/// The jobs of a client without its checks and those that have left their batches, in the order of their submission.
 ///
 /// # Errors
 ///
 /// Also if there is none, since its name is then probably misspelt.
 pub(super) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -> Result<Vec<Value>, Failure> {
-    let mut jobs = filtered(client, group, ("state", "all"), remote).await?;
+    let mut jobs = filtered(client, group, ("state", "all"), Fields::of(remote)).await?;
     jobs.retain(|job| job["replaced"] != true);
     without_checks(jobs, group)
 }
@@ -85,37 +70,6 @@ pub(super) fn without_checks(mut jobs: Vec<Value>, group: Group<'_>) -> Result<V
     jobs.retain(|job| job["check_of"].is_null());
     let none = || Failure::new(Kind::Refused, format!("no job has the {} {:?}", group.0, group.1));
     if jobs.is_empty() { Err(none()) } else { Ok(jobs) }
-}
-
-/// The jobs of a group that pass one more filter, in the order of their submission.
-pub(super) async fn filtered(
-    client: &Client,
-    group: Group<'_>,
-    filter: (&str, &str),
-    remote: &Remote,
-) -> Result<Vec<Value>, Failure> {
-    let (call, bar) =
-        (fresh("/jobs").query(group.0, group.1).query(filter.0, filter.1), output::progress(0, "listing"));
-    let (mut jobs, mut cursor) = (Vec::new(), None);
-    loop {
-        let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
-        jobs.extend(page.items.into_iter().map(|job| if remote.json { job } else { summary(job) }));
-        bar.set_message(format!("listing: {}", counted(jobs.len(), "job")));
-        cursor = page.next_cursor;
-        if cursor.is_none() {
-            bar.finish_and_clear();
-            jobs.sort_by_key(|job| job["submitted_index"].as_u64());
-            return Ok(jobs);
-        }
-    }
-}
-
-/// The fields of a job that these commands use.
-fn summary(mut job: Value) -> Value {
-    let others = ["name", "error", "submitted_index", "output_stored", "paid_for_ms", "client", "source", "replaced"];
-    let fields = COLUMNS.iter().map(|(_, field)| *field).chain(others);
-    let fields: BTreeSet<&str> = fields.chain(bill::FIELDS).chain(super::timeout_risk::FIELDS).collect();
-    fields.into_iter().map(|field| (field, job[field].take())).collect()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -132,7 +86,7 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
     };
     let ids = match jobs.group() {
         Some(group) => {
-            let jobs = filtered(client, group, filter, remote).await?;
+            let jobs = filtered(client, group, filter, Fields::of(remote)).await?;
             let applies =
                 |job: &&Value| job["check_of"].is_null() && (change == Change::Cancel || job["replaced"] != true);
             jobs.iter().filter(applies).map(|job| output::cell(&job["id"])).collect()
@@ -221,13 +175,14 @@ async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
 }
 
 pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
-    let (mut ended, waiting): (Vec<Value>, Vec<_>) = match jobs.group() {
-        Some(group) => {
-            let (ended, waiting): (_, Vec<_>) = all_of(client, group, remote).await?.into_iter().partition(is_final);
-            (ended, waiting.iter().map(|job| (output::cell(&job["id"]), job["submitted_index"].as_u64())).collect())
-        }
-        None => (vec![], jobs.ids.iter().map(|id| (id.clone(), None)).collect()),
+    let listed = match (jobs.tag(), jobs.group()) {
+        (Some(tag), _) => Batch::read(client, tag, Fields::of(remote)).await?.whole(client).await?.members,
+        (None, Some(group)) => all_of(client, group, remote).await?,
+        (None, None) => vec![],
     };
+    let (mut ended, unfinished): (Vec<Value>, Vec<Value>) = listed.into_iter().partition(is_final);
+    let waiting = unfinished.iter().map(|job| (output::cell(&job["id"]), job["submitted_index"].as_u64()));
+    let waiting: Vec<_> = waiting.chain(jobs.ids.iter().map(|id| (id.clone(), None))).collect();
     let (all, wait) = (ended.len() + waiting.len(), |limit| wait_for(client, waiting.clone(), limit));
     let (answers, is_interrupted) = tokio::select! {
         answers = wait(limit) => (answers, false),
@@ -237,21 +192,15 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
             (answers.unwrap_or_default(), true)
         }
     };
-    let (waited_for, failures) = split(answers);
+    let (waited_for, failures) = split(
+        answers
+            .into_iter()
+            .enumerate()
+            .map(|(place, answer)| answer.map(|job| with_batch_of(unfinished.get(place), job))),
+    );
     ended.extend(waited_for);
-    let mut shown = ended.clone();
-    if !remote.json {
-        shown.iter_mut().for_each(bill::show_owed_as_price);
-    }
-    let name = jobs.group().map(|_| ("name", "name"));
     // The jobs that have ended are shown even if others failed.
-    match shown.as_slice() {
-        [] => {}
-        [job] if remote.json && jobs.single().is_some() => output::json(job)?,
-        ended if remote.json => output::json(&json!({ "jobs": ended }))?,
-        ended if remote.is_for_a_person() => super::views::jobs(ended)?,
-        ended => output::list(ended, &COLUMNS.iter().copied().chain(name).collect::<Vec<_>>())?,
-    }
+    show(ended.clone(), jobs, remote)?;
     if is_interrupted {
         let all = counted_as(all, "job has", "jobs have");
         return Err(Failure::new(Kind::Interrupted, format!("interrupted; {} of {all} ended", ended.len())));
@@ -262,12 +211,43 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
         && let Ok(bill) = Bill::of(&ended, client).await
     {
         say(&bill.sentence(&std::io::stderr()));
+    }
+    failures.into_iter().next().map_or(Ok(()), Err)?;
+    if jobs.tag().is_none() && jobs.group().is_some() {
         warn_if_older_than_kept(client, &ended).await;
     }
-    failures.into_iter().next().map_or_else(|| judge(&ended), Err)
+    // During the wait, retention may have removed a member, or an update may have changed an earlier stage.
+    if let Some(tag) = jobs.tag().filter(|_| !unfinished.is_empty()) {
+        let batch = Batch::read(client, tag, Fields::Used).await?;
+        batch.ensure_current().and_then(|()| batch.ensure_complete())?;
+    }
+    judge(&ended)
 }
 
-/// A batch that began before the oldest job that is kept has probably lost some of its jobs.
+/// Only a list tells a job's place in its batch.
+fn with_batch_of(listed: Option<&Value>, mut job: Value) -> Value {
+    if let Some(member) = listed.map(|listed| &listed["in_batch"]).filter(|member| member.is_object()) {
+        job["in_batch"] = member.clone();
+    }
+    job
+}
+
+fn show(mut ended: Vec<Value>, jobs: &Selection, remote: &Remote) -> Result<(), Failure> {
+    for job in ended.iter_mut().filter(|_| !remote.json) {
+        bill::show_owed_as_price(job);
+        job["name"] = batch::name_of(job).into();
+    }
+    let name = jobs.group().map(|_| ("name", "name"));
+    match ended.as_slice() {
+        [] => Ok(()),
+        [job] if remote.json && jobs.single().is_some() => output::json(job),
+        ended if remote.json => output::json(&json!({ "jobs": ended })),
+        ended if remote.is_for_a_person() => super::views::jobs(ended),
+        ended => output::list(ended, &COLUMNS.iter().copied().chain(name).collect::<Vec<_>>()),
+    }
+}
+
+/// If a client's first job is older than all that are kept, some of its jobs were probably removed.
 async fn warn_if_older_than_kept(client: &Client, jobs: &[Value]) {
     let first = jobs.iter().filter_map(|job| job["submitted_at"].as_str()).min();
     let kept = Coverage::of(client).await.ok().and_then(|coverage| coverage.on_nodes_since);

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use super::client::{Call, Client, fresh, job_path};
 use super::error::Failure;
-use super::groups::{self, COLUMNS, Change, Selection};
+use super::groups::{self, Change, Selection};
 use super::job_filters::{self, Filters};
+use super::job_list::COLUMNS;
 use super::pages::{Listed, pages};
 use super::submission_log::until_interrupted;
 use super::submit::help::HelpByTopic as _;

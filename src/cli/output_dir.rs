@@ -16,10 +16,12 @@ use ciro_domain::JobId;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
+use super::batch::{self, Batch, name_of};
 use super::client::{Call, Client, fresh, job_path};
 use super::download::Wanted;
 use super::error::{Failure, Kind, cannot, printable};
 use super::groups::{self, Selection};
+use super::job_list::Fields;
 use super::upload::Content;
 use super::{Remote, output, wait};
 
@@ -36,7 +38,9 @@ pub async fn save_all(
     overwrite: bool,
     remote: &Remote,
 ) -> Result<(), Failure> {
-    let is_tag = jobs.group().is_some_and(|(filter, _)| filter == "tag");
+    if let Some(tag) = jobs.tag() {
+        return save_batch(client, tag, directory, overwrite, remote).await;
+    }
     let jobs: Vec<Value> = match jobs.group() {
         Some(group) => groups::all_of(client, group, remote).await?,
         None => {
@@ -44,7 +48,52 @@ pub async fn save_all(
             stream::iter(&jobs.ids).map(get).buffered(AT_ONCE).try_collect().await?
         }
     };
-    let (names, bar) = (file_names(&jobs, is_tag), output::progress(jobs.len() as u64, "saving"));
+    save_each(client, &jobs, file_names(&jobs, false), (directory, overwrite), remote).await
+}
+
+/// The outputs of an incomplete batch are saved before the command fails, since they are current.
+async fn save_batch(
+    client: &Client,
+    tag: &str,
+    directory: &Path,
+    overwrite: bool,
+    remote: &Remote,
+) -> Result<(), Failure> {
+    let batch = Batch::read(client, tag, Fields::Used).await?;
+    batch.ensure_current()?;
+    if batch.members.is_empty() {
+        return batch.ensure_complete();
+    }
+    batch.warn(client).await;
+    let names = file_names(&batch.members, true);
+    warn_of_former_files(&batch, &names, directory);
+    let saved = save_each(client, &batch.members, names, (directory, overwrite), remote).await;
+    batch.ensure_complete().and(saved)
+}
+
+fn warn_of_former_files(batch: &Batch, current: &[Result<PathBuf, Failure>], directory: &Path) {
+    let in_use: BTreeSet<&Path> = current.iter().flatten().flat_map(|path| path.ancestors()).collect();
+    let is_left = |name: &String| !in_use.contains(Path::new(name)) && directory.join(name).symlink_metadata().is_ok();
+    let names = batch.former_names().into_iter().filter(|name| is_safe(name)).map(str::to_owned);
+    let with_ids = batch.former.iter().chain(&batch.members).flat_map(|job| {
+        let id = output::cell(&job["id"]);
+        job["name"].as_str().filter(|name| is_safe(name)).map(|name| format!("{name}.{id}")).into_iter().chain([id])
+    });
+    let left: Vec<String> = names.chain(with_ids.filter(|name| is_safe(name))).filter(is_left).collect();
+    if !left.is_empty() {
+        let (directory, names) = (directory.display(), batch::first_names(&left, left.len()));
+        output::say(&format!("warning: these files in {directory} belong to former members of the batch: {names}"));
+    }
+}
+
+async fn save_each(
+    client: &Client,
+    jobs: &[Value],
+    names: Vec<Result<PathBuf, Failure>>,
+    (directory, overwrite): (&Path, bool),
+    remote: &Remote,
+) -> Result<(), Failure> {
+    let bar = output::progress(jobs.len() as u64, "saving");
     let save_one = async |(job, name): (&Value, Result<PathBuf, Failure>)| {
         save(client, job, directory.join(name?), overwrite).await.inspect(|_| bar.inc(1))
     };
@@ -90,7 +139,7 @@ async fn save(client: &Client, job: &Value, path: PathBuf, overwrite: bool) -> R
 fn file_names(jobs: &[Value], prefers_newest: bool) -> Vec<Result<PathBuf, Failure>> {
     let (mut owners, mut shared) = (BTreeMap::<&str, usize>::new(), BTreeSet::new());
     for (place, job) in jobs.iter().enumerate() {
-        let Some(name) = job["name"].as_str() else { continue };
+        let Some(name) = name_of(job) else { continue };
         let owner = owners.entry(name).or_insert(place);
         shared.extend((*owner != place).then_some(name));
         if prefers_newest && job["state"] == "completed" && job["client"] == jobs[*owner]["client"] {
@@ -107,7 +156,7 @@ fn file_names(jobs: &[Value], prefers_newest: bool) -> Vec<Result<PathBuf, Failu
         ));
     }
     let mut order: Vec<usize> = (0..jobs.len()).collect();
-    order.sort_by_key(|place| jobs[*place]["name"].as_str().is_some_and(|name| owners[name] != *place));
+    order.sort_by_key(|place| name_of(&jobs[*place]).is_some_and(|name| owners[name] != *place));
     let mut names = FileNames::default();
     let chosen: BTreeMap<usize, _> = order.into_iter().map(|place| (place, names.choose(&jobs[place]))).collect();
     chosen.into_values().collect()
@@ -125,7 +174,7 @@ impl FileNames {
     fn choose(&mut self, job: &Value) -> Result<PathBuf, Failure> {
         let id = job["id"].as_str().and_then(|id| id.parse::<JobId>().ok());
         let id = id.ok_or_else(|| Failure::new(Kind::Failed, "the node's answer has a job without an id"))?;
-        let name = job["name"].as_str().filter(|name| is_safe(name));
+        let name = name_of(job).filter(|name| is_safe(name));
         let candidates = name.into_iter().flat_map(|name| [name.to_owned(), format!("{name}.{id}")]);
         let is_free = |path: &PathBuf| {
             !self.directories.contains(path) && !path.ancestors().any(|above| self.files.contains(above))

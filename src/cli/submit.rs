@@ -50,9 +50,9 @@ const POLICIES: &[&str] = &["balanced", "best_match", "lowest_cost", "fastest_re
 pub struct Args {
     #[command(flatten)]
     pub job: JobArgs,
-    /// Bring the batch of the first --tag up to date: run only the inputs that are new, changed, failed or cancelled, or
-    /// whose options have changed. Name all inputs, because the jobs of the others leave the batch
-    #[arg(long, conflicts_with = "name")]
+    /// Bring the batch of the first --tag up to date: run only the inputs for which it has no completed job with the same
+    /// options. Name all inputs, because the jobs of the others leave the batch
+    #[arg(long)]
     update: bool,
     /// Wait until every job has ended; exit code 5 unless all completed
     #[arg(long, short)]
@@ -265,8 +265,8 @@ impl JobArgs {
     }
 
     /// The inputs, one for each job: the outputs of other jobs, or else those on this machine.
-    async fn inputs(&self, spec: &Map<String, Value>, client: &Client) -> Result<Vec<Source>, Failure> {
-        let outputs = self.parents.inputs(client).await?;
+    async fn inputs(&self, spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Source>, Failure> {
+        let outputs = self.parents.inputs(spec, client).await?;
         if outputs.is_empty() { self.sources(spec) } else { Ok(outputs) }
     }
 
@@ -362,8 +362,8 @@ fn read_spec(path: &Path) -> Result<Map<String, Value>, Failure> {
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let limit = || wait::Limit::new(Duration::from_secs(args.wait_timeout));
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
-    let spec = args.job.spec(args.job.earlier(client).await?)?;
-    let sources = args.job.inputs(&spec, client).await?;
+    let mut spec = args.job.spec(args.job.earlier(client).await?)?;
+    let sources = args.job.inputs(&mut spec, client).await?;
     if args.update {
         let log = SubmissionLog::of_update(sources.len());
         let work = async {
@@ -388,7 +388,7 @@ pub(super) async fn one(args: &JobArgs, wants_directory: bool, client: &Client) 
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());
     }
-    let sources = args.inputs(&spec, client).await?;
+    let sources = args.inputs(&mut spec, client).await?;
     let several = Failure::usage(format!("there are {} inputs, and this command runs one job", sources.len()))
         .hint("use `job submit --tag TAG --wait`, then `job result --tag TAG --output-dir DIRECTORY`");
     if sources.len() > 1 {
@@ -422,7 +422,8 @@ async fn submit(
         let sender = Sender::new(client, &spec, module.as_ref(), &attachments, log.is_single());
         let labels =
             labels::of(&sources, &args.named()).into_iter().map(|it| it.filter(|_| !spec.contains_key("name")));
-        let outcomes = submit_all(&sender, sources.into_iter().zip(labels).collect(), &log).await;
+        let outcomes =
+            submit_all(async |item| sender.send(item).await, sources.into_iter().zip(labels).collect(), &log).await;
         outcome::warn_of_ended(&outcomes);
         Ok::<_, Failure>(then(outcomes).await)
     };
@@ -439,7 +440,11 @@ async fn submit(
 }
 
 /// Each input has the label for its job. Without any, the submission is complete by itself.
-async fn submit_all(sender: &Sender<'_>, inputs: Vec<(Source, Option<String>)>, log: &SubmissionLog) -> Vec<Outcome> {
+async fn submit_all(
+    send: impl AsyncFn(&Item) -> Result<Value, Failure>,
+    inputs: Vec<(Source, Option<String>)>,
+    log: &SubmissionLog,
+) -> Vec<Outcome> {
     let given: Vec<_> = inputs.into_iter().map(|(source, label)| (Some(source), label)).collect();
     let given = if given.is_empty() { vec![(None, None)] } else { given };
     // A single job shows the progress of its upload instead.
@@ -447,7 +452,7 @@ async fn submit_all(sender: &Sender<'_>, inputs: Vec<(Source, Option<String>)>, 
     let first = stream::iter(given.into_iter().enumerate()).map(async |(turn, (source, label))| {
         let name = source.as_ref().map_or_else(|| "spec".to_owned(), Source::name);
         let item = Item { turn, key: log.key_of(&name), label, source };
-        let job = sender.send(&item).await;
+        let job = send(&item).await;
         bar.inc(1);
         if let Ok(job) = &job {
             log.accepted(&name, job);

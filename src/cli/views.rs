@@ -73,7 +73,7 @@ pub fn jobs(jobs: &[Value]) -> Result<(), Failure> {
     let row = |job: &Value| {
         let failure = || last_words(&job["error"]).filter(|_| job["state"] == "failed");
         let of_check = job.get("check_reason").map(|reason| format!("its check: {}", words(reason)));
-        let why = of_check.or(job.get("reason").map(words)).or_else(failure);
+        let why = of_check.or(job.get("reason").map(words)).or_else(failure).or_else(|| raised_calls(job));
         let owed = bill::billed(job).map(|owed| amounts::show(owed, &std::io::stdout()));
         let worker = text(job, "worker_name").or(short_id(&job["worker_id"]));
         [
@@ -90,6 +90,11 @@ pub fn jobs(jobs: &[Value]) -> Result<(), Failure> {
     table(["id", "name", "state", "reason", "type", "age", "owed", "worker"], jobs.iter().map(row))
 }
 
+fn raised_calls(job: &Value) -> Option<String> {
+    let calls = usize::try_from(job["raised_calls"].as_u64()?).ok()?;
+    Some(ciro_domain::plural::counted_as(calls, "call has", "calls have") + " raised an exception")
+}
+
 /// `why` is the explanation of a job that waits.
 pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
     title("Job", job)?;
@@ -99,7 +104,7 @@ pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
             false => format!("{}: {}", words(&job["error"]["code"]), short_ids(&indented(detail))),
         }
     });
-    error.or(why).iter().try_for_each(|lead| output::paragraph(lead))?;
+    error.or(why).or_else(|| raised_calls(job)).iter().try_for_each(|lead| output::paragraph(lead))?;
     super::checkpoint_warnings::warnings(job)
         .iter()
         .try_for_each(|warning| output::paragraph(&format!("Warning: {warning}")))?;

@@ -129,12 +129,20 @@ pub(super) fn warn_of_unused_time(jobs: &[Value]) {
     });
 }
 
+fn warn_of_raised_calls(jobs: &[Value]) {
+    let Some(first) = jobs.iter().find(|job| job["raised_calls"].is_u64()) else { return };
+    let calls: u64 = jobs.iter().filter_map(|job| job["raised_calls"].as_u64()).sum();
+    let calls = counted_as(usize::try_from(calls).unwrap_or(usize::MAX), "call has", "calls have");
+    say(&format!("warning: {calls} raised an exception; `job logs {}` shows one", output::cell(&first["id"])));
+}
+
 /// Returns an error unless every job completed.
 pub(super) fn judge(jobs: &[Value]) -> Result<(), Failure> {
     warn_of_unstored(jobs);
     warn_of_unused_time(jobs);
     super::timeout_risk::warning(jobs).inspect(|warning| say(warning));
     jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&output::cell(&job["id"]), job));
+    warn_of_raised_calls(jobs);
     let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
     if unchecked > 0 {
         say(&format!(

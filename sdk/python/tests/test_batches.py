@@ -75,8 +75,9 @@ def test_an_update_follows_options_large_inputs_and_parents_but_no_other_client(
     def update(*options):
         return cli("job", "submit", "--type", "cat", "--update", "--wait", *options).stderr.split(" inputs will")[0]
 
-    counts = [update("in", "--tag", tag, *more) for more in [[], [], ["--timeout", "1.5h"], ["--timeout", "90m"]]]
-    assert counts == ["2 of 2", "0 of 2", "2 of 2", "0 of 2"]
+    options = [[], [], ["--timeout", "1.5h", "--priority", "9"], ["--min-cpu-cores", "1"], []]
+    counts = [update("in", "--tag", tag, *more) for more in options]
+    assert counts == ["2 of 2", "0 of 2", "0 of 2", "2 of 2", "0 of 2"]
     assert "replaced" not in cli("--json", "job", "get", foreign).stdout
 
     for text, due in [("2\n", "2 of 2"), ("3\n", "1 of 2")]:
@@ -85,6 +86,42 @@ def test_an_update_follows_options_large_inputs_and_parents_but_no_other_client(
         assert update("--input-of", f"{tag}-1", "--tag", f"{tag}-2") == due
     cli("job", "result", "--tag", f"{tag}-2", "--output-dir", "out")
     assert contents("out") == contents("in")
+
+
+def test_a_corrected_update_takes_the_jobs_back_and_other_tags_keep_theirs(cli, tmp_path):
+    tag, project = tmp_path.name, f"{tmp_path.name}-project"
+    write({f"s/{name}/reads": name for name in "ab"})
+    cli("job", "submit", "--type", "cat", "s/a/reads", "--tag", tag, "--tag", project, "--wait")
+    cli("job", "submit", "--type", "cta", "s/a/reads", "--tag", project, "--update")
+    cli("job", "wait", "--tag", tag)
+
+    done = cli("job", "submit", "--type", "cat", "s/a/reads", "s/b/reads", "--tag", project, "--update", "--wait")
+    assert "1 of 2 inputs will run" in done.stderr
+    cli("job", "result", "--tag", project, "--output-dir", "out")
+    assert contents("out") == {"a/reads": "a", "b/reads": "b"}
+    assert sorted(job["state"] for job in jobs_of(cli, project)) == ["cancelled", "completed", "completed"]
+
+
+def test_a_stage_is_not_read_until_it_follows_the_update_of_the_one_before(cli, tmp_path):
+    first, second = f"{tmp_path.name}-1", f"{tmp_path.name}-2"
+    update = ["job", "submit", "--type", "cat", "--update", "--wait"]
+    add = ["job", "run", "--type", "sh", "--payload", "cat $1/all/*", "--outputs-of", f"all={second}"]
+    save = ["job", "result", "--tag", second, "--output-dir", "out", "--overwrite"]
+    write({"in/a": "1\n", "in/b": "9\n"})
+    cli(*update, "in", "--tag", first)
+    cli(*update, "--input-of", first, "--tag", second)
+    cli(*save)
+
+    Path("in/a").unlink()
+    write({"in/c": "100\n"})
+    cli(*update, "in", "--tag", first)
+    for reader in [add, save, ["job", "wait", "--tag", second]]:
+        said = cli(*reader, code=4).stderr
+        assert f'the earlier stage "{first}"' in said and f'--update --tag "{second}"' in said
+
+    assert "1 of 2 inputs will run" in cli(*update, "--input-of", first, "--tag", second).stderr
+    assert sum(map(int, cli(*add).stdout.split())) == 109
+    assert "belong to former members of the batch: a\n" in cli(*save).stderr
 
 
 def test_an_interrupted_update_is_finished_by_the_same_command(cli, devnet, tmp_path):

@@ -1,21 +1,20 @@
 //! The options of a job that waits for others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::JobId;
+use ciro_domain::batches::STAGES_MAX;
 use ciro_domain::files::is_attachment_name;
 use serde_json::{Map, Value, json};
 
-use crate::client::{Client, fresh};
+use crate::batch::{Batch, name_of};
+use crate::client::Client;
 use crate::error::{Failure, printable};
 use crate::files::Source;
+use crate::job_list::Fields;
 use crate::names;
 use crate::output::{cell, say};
-use crate::pages::pages_from;
 use crate::upload::Content;
-
-/// Jobs of a tag that are in memory with all their fields.
-const PAGE: usize = 1_000;
 
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "parents")]
@@ -82,8 +81,8 @@ impl Args {
     }
 
     /// The inputs that `--input-of` names.
-    pub async fn inputs(&self, client: &Client) -> Result<Vec<Source>, Failure> {
-        let parents = resolve(&self.input_of, client).await?;
+    pub async fn inputs(&self, spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Source>, Failure> {
+        let parents = resolve(&self.input_of, spec, client).await?;
         Ok(parents.into_iter().map(|(id, name)| Source::OutputOf { id, name }).collect())
     }
 
@@ -92,7 +91,8 @@ impl Args {
         if self.allow_failed_parents {
             spec.insert("allow_failed_parents".to_owned(), true.into());
         }
-        for (id, _) in resolve(&self.after, client).await? {
+        // These parents give no outputs, so their changes do not outdate the job.
+        for (id, _) in resolve(&self.after, &mut Map::new(), client).await? {
             super::append(spec, "after", json!(id))?;
         }
         for (name, id) in &self.output_of {
@@ -103,7 +103,7 @@ impl Args {
             directories.entry(name).or_default().push(jobs.clone());
         }
         for (name, jobs) in directories {
-            let parents = resolve(&jobs, client).await?;
+            let parents = resolve(&jobs, spec, client).await?;
             let ids: Vec<&String> = parents.iter().map(|(id, _)| id).collect();
             super::append(spec, "files", json!({"name": name, "outputs_of": ids}))?;
             if jobs.iter().any(|jobs| matches!(jobs, Jobs::Tag(_))) {
@@ -117,45 +117,60 @@ impl Args {
     }
 }
 
-async fn resolve(all: &[Jobs], client: &Client) -> Result<Vec<Parent>, Failure> {
+/// Notes the stages in `spec` from which tags take their jobs.
+async fn resolve(all: &[Jobs], spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Parent>, Failure> {
     let mut parents = vec![];
     for jobs in all {
         match jobs {
             Jobs::Ids(ids) => parents.extend(ids.iter().map(|id| (id.clone(), None))),
-            Jobs::Tag(text) => match tagged(text, client).await {
-                // A text that is no tag may be short ids.
-                Err(_) if text.split(',').all(names::is_short_job_id) => {
-                    for short in text.split(',') {
-                        parents.push((names::job(client, short).await?, None));
-                    }
+            Jobs::Tag(text) => match Batch::read(client, text, Fields::Used).await {
+                Ok(batch) if !batch.is_unknown() => {
+                    let batch = batch.whole(client).await?;
+                    note_stages(spec, batch.stages());
+                    parents.extend(by_name(text, &batch));
                 }
-                Err(no_tag) if no_tag.kind == crate::error::Kind::Usage => {
-                    parents.push((names::job(client, text).await.map_err(|_| no_tag)?, None));
-                }
-                found => parents.extend(found?),
+                // A text that is no tag may be short ids, or a name.
+                Ok(_) => parents.extend(named(text, client).await?),
+                Err(too_long) if too_long.has_code("invalid_parameter") => parents.extend(named(text, client).await?),
+                Err(failure) => return Err(failure),
             },
         }
     }
     Ok(parents)
 }
 
-/// The jobs of a tag by their names, since those of a directory are submitted in parallel.
-async fn tagged(tag: &str, client: &Client) -> Result<Vec<Parent>, Failure> {
-    let call = fresh("/jobs").query("tag", tag).query("state", "all");
-    let key =
-        |job: &Value| (job["name"].as_str().map(str::to_owned), job["submitted_index"].as_u64(), cell(&job["id"]));
-    let (mut found, mut cursor) = (vec![], None);
-    loop {
-        let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
-        found.extend(page.items.iter().filter(|job| job["replaced"] != true).map(key));
-        cursor = page.next_cursor;
-        if cursor.is_none() {
-            break;
+async fn named(text: &str, client: &Client) -> Result<Vec<Parent>, Failure> {
+    if !text.split(',').all(names::is_short_job_id) {
+        let unknown = format!("{text} is not the id or the name of one job, and no job has it as a tag");
+        return Ok(vec![(names::job(client, text).await.map_err(|_| Failure::usage(unknown))?, None)]);
+    }
+    let mut parents = vec![];
+    for short in text.split(',') {
+        parents.push((names::job(client, short).await?, None));
+    }
+    Ok(parents)
+}
+
+/// Only a job with a tag is ever read as a part of a batch. Beyond the limit, the earliest stages are left out.
+fn note_stages(spec: &mut Map<String, Value>, new: Vec<Value>) {
+    if new.is_empty() || spec.get("tags").is_none_or(|tags| tags[0].is_null()) {
+        return;
+    }
+    let known = spec.get("stages").and_then(Value::as_array).cloned().unwrap_or_default();
+    let mut tags = BTreeSet::new();
+    let mut stages = vec![];
+    for stage in known.into_iter().chain(new).rev() {
+        if stages.len() < STAGES_MAX && tags.insert(cell(&stage["tag"])) {
+            stages.insert(0, stage);
         }
     }
-    if found.is_empty() {
-        return Err(Failure::usage(format!("{tag} is not the id or the name of one job, and no job has it as a tag")));
-    }
+    spec.insert("stages".to_owned(), stages.into());
+}
+
+/// The members in the order of their names, since those of a directory are submitted in parallel.
+fn by_name(tag: &str, batch: &Batch) -> Vec<Parent> {
+    let key = |job: &Value| (name_of(job).map(str::to_owned), job["submitted_index"].as_u64(), cell(&job["id"]));
+    let mut found: Vec<_> = batch.members.iter().map(key).collect();
     found.sort();
     if let Some(name) = found.windows(2).find_map(|pair| pair[0].0.as_ref().filter(|_| pair[0].0 == pair[1].0)) {
         say(&format!(
@@ -164,5 +179,5 @@ async fn tagged(tag: &str, client: &Client) -> Result<Vec<Parent>, Failure> {
             printable(name)
         ));
     }
-    Ok(found.into_iter().map(|(name, _, id)| (id, name)).collect())
+    found.into_iter().map(|(name, _, id)| (id, name)).collect()
 }

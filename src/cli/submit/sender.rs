@@ -33,6 +33,7 @@ pub struct Sender<'a> {
 }
 
 /// One job of the command.
+#[derive(Clone)]
 pub struct Item {
     /// Selects the node that is asked first.
     pub turn: usize,

@@ -1,0 +1,119 @@
+//! The client's jobs with the tag of an update, and the requests that change which of them are members.
+//!
+//! Below feature level 7 the cluster keeps no lists. There a job that leaves is marked as replaced, for all its tags.
+
+use std::collections::BTreeSet;
+
+use ciro_domain::plural::counted_as;
+use serde_json::{Value, json};
+
+use crate::batch::Lists;
+use crate::client::{Call, Client, fresh, job_path};
+use crate::error::Failure;
+use crate::job_list::{Fields, filtered};
+use crate::output::{cell, say};
+
+/// Jobs that one request replaces or cancels.
+const JOBS_MAX: usize = 1_000;
+
+pub(super) struct Members<'a> {
+    client: &'a Client,
+    pub tag: &'a str,
+    /// The name of the client, or null.
+    own: Value,
+    /// `None` below feature level 7.
+    pub revision: Option<u64>,
+    /// The present members, and the former ones that can return; the oldest first.
+    pub jobs: Vec<Value>,
+}
+
+impl<'a> Members<'a> {
+    /// The revision is read first, so the jobs include all that the update before has submitted.
+    pub async fn read(client: &'a Client, tag: &'a str, fields: Fields) -> Result<Self, Failure> {
+        let revision = Lists::of(client, tag).await?.revision();
+        let own = client.call(&Call::get("/access/me")).await?.body["client"].take();
+        let members = Self { client, tag, own, revision, jobs: vec![] };
+        if revision.is_none() {
+            // An older cluster says so here, before any job runs.
+            members
+                .change("/jobs/replace", &[])
+                .await
+                .map_err(|failure| failure.hint("--update needs feature level 6"))?;
+            say(
+                "warning: below feature level 7, a job that leaves the batch also leaves its other tags, and never returns",
+            );
+        }
+        let mut jobs = members.own_jobs("all", fields).await?;
+        jobs.retain(|job| revision.is_some() || job["replaced"] != true);
+        Ok(Self { jobs, ..members })
+    }
+
+    async fn own_jobs(&self, state: &str, fields: Fields) -> Result<Vec<Value>, Failure> {
+        let mut jobs = filtered(self.client, ("tag", self.tag), ("state", state), fields).await?;
+        jobs.retain(|job| job["client"] == self.own && job["source"] == "api");
+        Ok(jobs)
+    }
+
+    /// Tells readers that jobs with these names are about to be submitted.
+    pub async fn open(&self, names: impl Iterator<Item = &str>) -> Result<(), Failure> {
+        if self.revision.is_none() {
+            return Ok(());
+        }
+        let lengths: Vec<usize> = names.map(str::len).collect();
+        self.post("/batches/open", json!({"members": lengths.len(), "name_bytes": lengths.iter().sum::<usize>()})).await
+    }
+
+    /// `chosen` has the id and the name of each member.
+    pub async fn set(&self, chosen: &[(String, String)], stages: Option<&Value>) -> Result<(), Failure> {
+        if self.revision.is_none() {
+            let ids: BTreeSet<&str> = chosen.iter().map(|(id, _)| &**id).collect();
+            let others = self.jobs.iter().map(|job| cell(&job["id"])).filter(|id| !ids.contains(&**id));
+            return self.change("/jobs/replace", &others.collect::<Vec<_>>()).await;
+        }
+        let names: BTreeSet<&str> = chosen.iter().map(|(_, name)| &**name).collect();
+        let former: BTreeSet<&str> = self.jobs.iter().filter_map(|job| job["name"].as_str()).collect();
+        let body = json!({
+            "members": Vec::from_iter(chosen.iter().map(|(id, name)| json!({"id": id, "name": name}))),
+            "former_names": Vec::from_iter(former.difference(&names)),
+            "stages": stages.unwrap_or(&json!([])),
+        });
+        self.post("/batches/members", body).await?;
+        self.cancel_former(names.contains("")).await
+    }
+
+    /// A job without a name was not submitted for a file, so an update of files lets it run.
+    async fn cancel_former(&self, takes_unnamed: bool) -> Result<(), Failure> {
+        let (mut cancelled, mut running) = (vec![], vec![]);
+        for job in self.own_jobs("active", Fields::Used).await?.iter().filter(|job| job["replaced"] == true) {
+            let is_needless = (takes_unnamed || job["name"].is_string()) && !self.is_in_other_batch(job).await?;
+            if is_needless { &mut cancelled } else { &mut running }.push(cell(&job["id"]));
+        }
+        if !running.is_empty() {
+            say(&format!(
+                "warning: {} on, with another tag or without a name. `job cancel` takes the ids: {}",
+                counted_as(running.len(), "former member runs", "former members run"),
+                crate::batch::first_names(&running, running.len())
+            ));
+        }
+        if cancelled.is_empty() { Ok(()) } else { self.change("/jobs/cancel", &cancelled).await }
+    }
+
+    async fn is_in_other_batch(&self, job: &Value) -> Result<bool, Failure> {
+        if job["tags"][1].is_null() {
+            return Ok(false);
+        }
+        Ok(self.client.call(&fresh(&job_path(&cell(&job["id"])))).await?.body["replaced"] != true)
+    }
+
+    async fn post(&self, path: &str, body: Value) -> Result<(), Failure> {
+        self.client.call(&Call::post(path).query("tag", self.tag).body(body).idempotent()).await.map(drop)
+    }
+
+    /// Sends at least one request.
+    async fn change(&self, path: &str, ids: &[String]) -> Result<(), Failure> {
+        for ids in ids.chunks(JOBS_MAX).chain(ids.is_empty().then_some(ids)) {
+            self.client.call(&Call::post(path).body(json!({"ids": ids})).idempotent()).await?;
+        }
+        Ok(())
+    }
+}
