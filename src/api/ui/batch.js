@@ -1,18 +1,39 @@
-// Batches: the list of tags, and the page of the jobs with one tag or in one pipeline.
+// Batches: the list of tags and maps, and the page of the jobs with one tag, of one map or in one pipeline.
 
 import { amount } from "./amounts.js";
 import { get, optional, orNull } from "./api.js";
 import { h } from "./dom.js";
-import { ago, between, count, duration, isStuck, reason, several, short, time, words } from "./format.js";
-import { JOB_COLUMNS, MAY_CHANGE, changeAll, errorLine, groupAddress } from "./jobs.js";
+import { ago, between, count, duration, isStuck, reason, several, short, time, withShortIds, words } from "./format.js";
+import { JOB_COLUMNS, MAY_CHANGE, changeAll, errorLine, groupAddress, raisedCalls, raisedLink } from "./jobs.js";
 import { action, address, card, copyButton, facts, foreign, heading, link, note, table } from "./parts.js";
 import { graph } from "./pipeline.js";
 import { inWords, parts, progress, total } from "./progress.js";
 
-/** @type {Column<Api["TaggedJobs"]>[]} */
+/** @typedef {{tag?: string, pipeline?: string, map?: string, client?: string}} BatchFilter */
+/** @typedef {Api["TaggedJobs"] | Api["MapJobs"]} Listed */
+
+/** @param {Listed} batch */
+const addressOf = (batch) =>
+  address("batches", "tag" in batch ? { tag: batch.tag } : { map: batch.map, client: batch.client });
+
+/** @param {Listed} batch */
+const nameOf = (batch) => ("tag" in batch ? batch.tag : `${batch.name ?? "map"} (${batch.map})`);
+
+/** @param {Listed} batch */
+const remarks = (batch) => [
+  batch.raised_calls > 0 && h("span.bad", {}, `; ${raisedCalls(batch.raised_calls)}`),
+  "tag" in batch && batch.needs_update && h("span.warn", {}, "; needs an update"),
+  "tag" in batch && batch.not_counted > 0 && h("span.warn", {}, `; ${count(batch.not_counted)} archived or removed`),
+];
+
+/** @type {Column<Listed>[]} */
 const BATCHES = [
-  { name: "Tag", cell: ({ tag }) => h("span.clip", {}, link(address("batches", { tag }), foreign(tag))) },
-  { name: "Progress", kind: "text", cell: ({ counts }) => [progress(counts), h("span.dim", {}, inWords(counts))] },
+  { name: "Tag or map", cell: (batch) => h("span.clip", {}, link(addressOf(batch), foreign(nameOf(batch)))) },
+  {
+    name: "Progress",
+    kind: "text",
+    cell: (batch) => [progress(batch.counts), h("span.dim", {}, inWords(batch.counts)), remarks(batch)],
+  },
   { name: "Submitted", kind: "number", cell: (batch) => ago(batch.last_submitted_at) },
 ];
 
@@ -20,30 +41,35 @@ const BATCHES = [
  * @param {Context} context
  * @returns {Page}
  */
-export function batchesPage({ query: { tag, pipeline } }) {
-  if (tag || pipeline) return batchPage({ tag, pipeline });
+export function batchesPage({ query: { tag, pipeline, map, client } }) {
+  if (tag || pipeline || map) return batchPage({ tag, pipeline, map, client });
   async function load() {
-    const { batches } = await get("/jobs/summary");
-    const empty = "A batch is the jobs with one tag. Submit several files, or use --tag.";
-    return () => [heading("Batches"), card(null, table(BATCHES, batches, { key: (batch) => batch.tag, empty }))];
+    const { batches, maps = [] } = await get("/jobs/summary");
+    const all = [...batches, ...maps].sort((a, b) => b.last_submitted_at.localeCompare(a.last_submitted_at));
+    const empty = "A batch is the jobs with one tag, or of one map. Submit several files, or use --tag.";
+    return () => [heading("Batches"), card(null, table(BATCHES, all, { key: addressOf, empty }))];
   }
   return { title: "Batches", load };
 }
 
 /**
- * @param {{tag?: string, pipeline?: string}} filter
+ * @param {BatchFilter} filter
  * @returns {Page}
  */
 function batchPage(filter) {
-  const title = filter.tag ?? "Pipeline";
+  const title = filter.tag ?? (filter.map ? `Map ${filter.map}` : "Pipeline");
+  const members = filter.map ? filter : { ...filter, replaced: "false" };
   async function load() {
-    const [summary, { jobs }] = await Promise.all([
-      get("/jobs/summary", { ...filter, replaced: "false" }),
-      get("/jobs", { ...filter, replaced: "false", state: "all", order: "newest", limit: 10 }),
+    const [summary, { jobs }, updates] = await Promise.all([
+      get("/jobs/summary", members),
+      get("/jobs", { ...members, state: "all", order: "newest", limit: 10 }),
+      filter.tag ? optional(get("/batches", { tag: filter.tag })).then(orNull) : null,
     ]);
+    const lists = updates?.batches ?? [];
     if (!jobs.length)
       return () => [
         heading(foreign(title)),
+        faults(summary, lists, filter),
         note(
           "None of its jobs is in the nodes' memory. ",
           link(address("jobs", { tab: "ended", ...filter }), "Search the older jobs"),
@@ -59,18 +85,56 @@ function batchPage(filter) {
         unfinished(counts) > 0 && action("Cancel the rest", MAY_CHANGE, () => changeAll("cancel", filter)),
         filter.tag && copyButton(command, "Copy download command"),
       ),
-      overall(summary, filter),
+      faults(summary, lists, filter),
+      overall(summary, lists, filter),
       groups("Failures", "failed", summary, filter),
       groups("Waiting", "waiting", summary, filter),
       pipeline && pipeline.jobs > 1 && card("Pipeline", graph(jobs[0].id, pipeline)),
       card(
         "Newest jobs",
         table(JOB_COLUMNS, jobs, { key: (job) => job.id }),
-        h("p", {}, link(address("jobs", { tab: "all", ...filter }), `All ${several(total(counts), "job")}`)),
+        h("p", {}, link(address("jobs", { tab: "all", ...members }), `All ${several(total(counts), "job")}`)),
       ),
     ];
   }
   return { title, load };
+}
+
+/**
+ * Says why the batch's results are not what its counts suggest.
+ * @param {Api["JobSummary"]} summary
+ * @param {Api["BatchList"][]} lists
+ * @param {BatchFilter} filter
+ */
+function faults({ outdated, outdated_reason, raised_calls }, lists, filter) {
+  const removed = (/** @type {Api["BatchList"]} */ { missing, members, missing_names }) =>
+    `Retention has removed ${count(missing)} of ${several(members, "job")}: ${missing_names.join(", ")}`;
+  const causes = [
+    ...(lists.some((list) => list.is_unfinished) ? ["An update still runs, or has ended early."] : []),
+    ...lists.filter((list) => list.missing > 0).map(removed),
+    ...(outdated > 0 ? [`The inputs of ${several(outdated, "job")} are outdated, because ${outdated_reason}.`] : []),
+  ];
+  return [
+    causes.length > 0 &&
+      h(
+        "section.card.alarm",
+        {},
+        causes.map((cause) => h("p.lead", {}, foreign(withShortIds(cause)))),
+        h("p", {}, "To repair the batch, repeat its submission with ", h("code", {}, "job submit --update"), "."),
+      ),
+    raised_calls > 0 && h("section.card.alarm", {}, h("p.lead", {}, raisedLink(raised_calls, filter))),
+  ];
+}
+
+/**
+ * Only an update tells the cluster how many members a batch has.
+ * @param {Api["JobSummary"]} summary
+ * @param {Api["BatchList"][]} lists
+ */
+function notCounted({ counts, totals }, lists) {
+  const members = lists.reduce((sum, list) => sum + list.members, 0);
+  if (!totals?.counted_since || (lists.length > 0 && members === total(counts))) return null;
+  return `any jobs that ended before ${time(totals.counted_since)}, which have left memory`;
 }
 
 /** @param {Record<string, number>} counts */
@@ -78,12 +142,13 @@ const unfinished = (counts) => total(counts, ["pending", "assigned", "running"])
 
 /**
  * @param {Api["JobSummary"]} summary
+ * @param {Api["BatchList"][]} lists
  * @param {Params} filter
  */
-function overall({ counts, totals, waiting }, filter) {
+function overall(summary, lists, filter) {
+  const { counts, totals, waiting } = summary;
   if (!totals) return null;
   const { left_secs, first_submitted_at: first, last_finished_at: last, checks } = totals;
-  const isCut = first != null && totals.counted_since != null && first <= totals.counted_since;
   const isMoving = left_secs != null && !waiting.some((group) => isStuck(group.reason));
   const links = parts(counts).map(({ name, jobs }) =>
     link(address("jobs", { tab: name, ...filter, replaced: "false" }), `${count(jobs)} ${name}`),
@@ -100,7 +165,7 @@ function overall({ counts, totals, waiting }, filter) {
     h("nav.groups", { "aria-label": "States" }, links),
     facts([
       [unfinished(counts) ? "Cost so far" : "Cost", amount(`${BigInt(totals.owed) + BigInt(totals.owed_for_checks)}`)],
-      ["Not counted", isCut && `jobs that ended before ${time(totals.counted_since)}, which have left memory`],
+      ["Not counted", notCounted(summary, lists)],
       ["Of that for checks", total(checks) > 0 && amount(totals.owed_for_checks)],
       [
         "Checks",

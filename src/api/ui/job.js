@@ -20,7 +20,7 @@ import { checkCard } from "./job-check.js";
 import { jobLog } from "./job-log.js";
 import { loadWorkerNames, market, waiting, workerLink } from "./job-market.js";
 import { jobOutput } from "./job-output.js";
-import { MAY_CHANGE } from "./jobs.js";
+import { MAY_CHANGE, raisedCalls } from "./jobs.js";
 import {
   action,
   address,
@@ -74,6 +74,9 @@ export function jobPage({ id, query, draw }) {
         : job.state !== "completed" || job.kept_by === "history" || job.check
           ? summary(job, why, status)
           : null,
+      job.raised_calls
+        ? h("section.card.alarm", {}, h("p.lead", {}, `${raisedCalls(job.raised_calls)}. The log has the traceback.`))
+        : null,
       job.state === "pending" && waiting(why),
       h(
         "div.split",
@@ -267,6 +270,7 @@ function details(job) {
       "Tags",
       job.tags.length > 0 && job.tags.map((tag) => h("span.tag", {}, link(address("batches", { tag }), foreign(tag)))),
     ],
+    ["Map", job.map && link(address("batches", { map: job.map, client: job.client }), foreign(job.map))],
     ["Image", container && h("code", {}, foreign([container.image, ...container.args].join(" ")))],
     [
       "Variables",

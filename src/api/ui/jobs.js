@@ -37,6 +37,8 @@ const FILTERS = [
   "exit_code",
   "callback",
   "replaced",
+  "map",
+  "raised",
   "since",
   "until",
 ];
@@ -69,9 +71,22 @@ export function errorLine(error) {
   ];
 }
 
+/** @param {number} calls */
+export const raisedCalls = (calls) => `${several(calls, "call")} raised an exception`;
+
+/**
+ * Such jobs have completed, so no list of failures has them.
+ * @param {number} calls
+ * @param {Params} filter
+ */
+export const raisedLink = (calls, filter = {}) =>
+  link(address("jobs", { ...filter, tab: "completed", raised: "true" }), `${raisedCalls(calls)} in completed jobs`);
+
 /** @param {Job} job */
-const why = ({ error, reason: code, state }) =>
-  code ? reason(code) : error && !["completed", "cancelled"].includes(state) && errorLine(error);
+function why({ error, reason: code, state, raised_calls }) {
+  if (raised_calls) return h("span.bad", {}, raisedCalls(raised_calls));
+  return code ? reason(code) : error && !["completed", "cancelled"].includes(state) && errorLine(error);
+}
 
 /** @type {Column<Job>[]} */
 export const JOB_COLUMNS = [
@@ -249,6 +264,7 @@ export function jobsPage({ query, draw }) {
       tabBar(tab, filter, summary.counts),
       filterForm(tab, filter),
       groups(tab, summary, filter),
+      tab === "failed" && summary.raised_calls > 0 && note(raisedLink(summary.raised_calls, filter)),
       h(
         "div.jobs",
         {},

@@ -5,7 +5,7 @@ import { can, get, me, optional, orNull } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { ago, count, dated, duration, isStuck, reason, sentence, several, withShortIds } from "./format.js";
-import { JOB_COLUMNS, endedJobs, failureOf, groupAddress } from "./jobs.js";
+import { JOB_COLUMNS, endedJobs, failureOf, groupAddress, raisedCalls } from "./jobs.js";
 import { address, card, foreign, heading, link, note, state, table, tabs } from "./parts.js";
 
 const SERIES =
@@ -68,6 +68,7 @@ export function overviewPage({ query }) {
     const trend = can("metrics") ? orNull(await optional(get("/metrics/history", { name: SERIES, step, from }))) : null;
     const series = /** @type {Maybe<{series: Record<string, Point[]>}>} */ (/** @type {unknown} */ (trend))?.series;
     const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Owed"].includes(name));
+    const empty = summary.raised_calls ? "No job has failed as a whole." : "No job has failed.";
     return () => [
       heading("Overview"),
       tiles(can("read") ? status.jobs : summary.counts, can("read") ? status.workers : null),
@@ -79,7 +80,7 @@ export function overviewPage({ query }) {
           Object.keys(RANGES).map((name) => [`Last ${name}`, address("", { range: name }), name === range]),
         ),
       series && charts(series),
-      card("Last failures", table(columns, failed.jobs, { key: (job) => job.id, empty: "No job has failed." })),
+      card("Last failures", table(columns, failed.jobs, { key: (job) => job.id, empty })),
     ];
   }
   return { title: "Overview", load };
@@ -143,6 +144,15 @@ function attention(health, summary) {
           `first ${ago(group.oldest_at)}`,
         ),
       ),
+    ...(summary.raised_calls > 0
+      ? [
+          item(
+            state("failed", "raised"),
+            address("jobs", { tab: "completed", raised: "true" }),
+            raisedCalls(summary.raised_calls),
+          ),
+        ]
+      : []),
   ];
   return card(
     "Needs attention",
