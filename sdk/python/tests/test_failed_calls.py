@@ -1,7 +1,10 @@
 """A failed call is in its job's log, where people without Python find it."""
 
+import json
 import os
 import time
+import urllib.parse
+import urllib.request
 
 import pytest
 from conftest import running
@@ -65,3 +68,37 @@ def test_thousands_of_failures_leave_a_short_log_and_a_whole_result(ciro):
     assert [error.args[0] for error in errors if isinstance(error, RemoteError)] == list(range(3000))
     log = "\n".join(calls.jobs[0].logs())
     assert log.count("Traceback") == 10 and "leaves out 2990 more" in log and len(log) < 12_000
+
+
+def get(devnet, path):
+    with urllib.request.urlopen(devnet.urls()[0] + path) as answer:
+        return json.load(answer)
+
+
+@pytest.mark.parametrize("size", [1, 3_000_000])
+def test_a_map_with_its_repeat_is_one_batch_that_counts_its_failed_calls(ciro, cli, devnet, size):
+    def pad(number):
+        return "x" * size if number % 3 == 0 else 1 // (number % 3 - 1)
+
+    key = f"größe {size}"
+    calls = ciro.function(pad).map(range(6), key=key, batch=3)
+    calls.jobs.wait()
+    assert "1 call has raised an exception" in cli("job", "wait", calls.jobs[0].id).stderr
+    calls.repeat_failed(return_exceptions=True)
+
+    summary = get(devnet, f"/jobs/summary?map={urllib.parse.quote(key)}")
+    assert (summary["counts"]["completed"], summary["raised_calls"]) == (3, 4)
+    assert [(it["map"], it["name"]) for it in summary["maps"]] == [(key, "pad")]
+    assert get(devnet, f"/jobs/{calls.jobs[0].id}")["tags"] == []
+
+
+def test_the_label_of_a_map_changes_no_id(ciro, devnet, monkeypatch):
+    """The inputs fill several requests, and the ids depend on where each of them ends."""
+    inputs, key = [f"{number:2000}" for number in range(900)], "k" * 255
+    with monkeypatch.context() as older:
+        older.setattr("ciro._client.LABEL_LEVEL", 1_000)
+        before = ciro.map("nobody_has_this", inputs[:800], key=key)
+    after = ciro.map("nobody_has_this", inputs, key=key)
+    assert [job.id for job in after][:800] == [job.id for job in before]
+    assert [get(devnet, f"/jobs/{job.id}").get("map") for job in (after[0], after[899])] == [None, key]
+    after.cancel()

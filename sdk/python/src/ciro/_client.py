@@ -12,7 +12,7 @@ from typing_extensions import Self, Unpack
 
 from ._balance import Balance, read_balance
 from ._ends import Ends
-from ._errors import CiroError, JobFailed, Unreachable
+from ._errors import ApiError, CiroError, JobFailed, Unreachable
 from ._functions.calls import AsyncCalls, notice_for
 from ._functions.fetched import fetched
 from ._functions.function import AsyncFunction, P, R
@@ -20,7 +20,7 @@ from ._functions.launcher import Launcher
 from ._functions.options import FunctionOptions
 from ._interrupts import Notice, name_submitted, waiting
 from ._jobs import AsyncJob, AsyncJobs
-from ._map import Mapper, groups, ids_of_map
+from ._map import LABEL_LEVEL, Mapper, groups, ids_of_map
 from ._results import AsyncResult
 from ._settings import find_nodes
 from ._statement import Statement, read_statement
@@ -151,7 +151,12 @@ class AsyncClient:
 
     async def _mapper(self, type: str, key: str | None, options: JobOptions) -> Mapper:
         common = await common_fields(type, options, self._uploads, self._transport)
-        return Mapper(self._transport, self._ends, self._uploads, common, key)
+        mapper = Mapper(self._transport, self._ends, self._uploads, common, key)
+        # Nodes of the first releases do not tell their level.
+        with contextlib.suppress(ApiError):
+            if await self._launcher.has_level(LABEL_LEVEL):
+                mapper.label(mapper.key)
+        return mapper
 
     async def _submit(self, type: str, input: Input, key: str, options: JobOptions) -> AsyncJob:
         common = await common_fields(type, options, self._uploads, self._transport)

@@ -10,6 +10,7 @@ Invariants
 import asyncio
 import contextlib
 import hashlib
+import json
 import os
 import uuid
 from collections.abc import Iterable, Iterator
@@ -40,6 +41,10 @@ _LAST_ANSWER_SECS = 10
 
 CONFLICT = "idempotency_conflict"
 
+# From this feature level on, a job can name its map. That label has at most so many bytes.
+LABEL_LEVEL = 7
+_LABEL_BYTES = 255
+
 
 def groups(inputs: Iterable[Input]) -> Iterator[list[Input]]:
     """The inputs in portions, each of which must be read before the next is taken."""
@@ -68,6 +73,13 @@ class Mapper:
         self._request: asyncio.Task[list[Any]] | None = None
         # The smallest request that a proxy has refused.
         self._refused_bytes = float("inf")
+        self._label_bytes = 0
+
+    def label(self, key: str) -> None:
+        """Names the map in its jobs. The label does not count towards a batch's bytes, so it changes no id."""
+        fits = key.isprintable() and len(key.encode()) <= _LABEL_BYTES
+        field = {"map": key if fits else hashlib.sha256(key.encode()).hexdigest()}
+        self._common, self._label_bytes = self._common | field, len(json.dumps(field))
 
     async def add(self, group: list[Input]) -> None:
         """Reads the inputs, and submits each batch that is full."""
@@ -77,7 +89,7 @@ class Mapper:
         async with contextlib.aclosing(lines):
             async for line in lines:
                 self._batch.append(line)
-                self._batch_bytes += len(line)
+                self._batch_bytes += len(line) - self._label_bytes
                 if len(self._batch) == _BATCH_JOBS or self._batch_bytes > _BATCH_BYTES:
                     await self._flush()
 

@@ -95,7 +95,7 @@ class Function(Wrapper[P, R]):
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Returns when the cluster has the call on disk."""
-        return Call(self._client, AsyncCall(self._run(self._start([(args, kwargs)]))))
+        return Call(self._client, AsyncCall(self._run(self._start([(args, kwargs)], is_single_call=True))))
 
     def map(
         self,

@@ -83,6 +83,7 @@ class Wrapper(Generic[P, R]):
         progress: bool | None = False,
         *,
         only_finds: bool = False,
+        is_single_call: bool = False,
     ) -> Coroutine[Any, Any, AsyncCalls[R]]:
         """Pickles everything now, in the caller's thread. The coroutine submits the jobs, or only finds them."""
         pickling, options, name = Pickling(), self._options, getattr(self._function, "__name__", "function")
@@ -93,7 +94,7 @@ class Wrapper(Generic[P, R]):
             parameters.append(dict(zip(names, args, strict=False), **kwargs))
         if options.get("keep_warm"):
             pickling.note_argument_classes()
-        template = Work(name, function, pickling.captured, [], options, budget)
+        template = Work(name, function, pickling.captured, [], options, budget, is_single_call=is_single_call)
 
         def work_for(places: Sequence[int]) -> Work:
             size = group_size(len(places), batch, options)
@@ -140,7 +141,7 @@ class AsyncFunction(Wrapper[P, R]):
 
     async def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncCall[R]:
         """Returns when the cluster has the call on disk."""
-        return AsyncCall(await self._start([(args, kwargs)]))
+        return AsyncCall(await self._start([(args, kwargs)], is_single_call=True))
 
     async def map(
         self,

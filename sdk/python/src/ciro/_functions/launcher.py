@@ -16,7 +16,7 @@ from .._amounts import resolve_amount
 from .._ends import Ends
 from .._errors import ApiError, CiroError
 from .._jobs import AsyncJob
-from .._map import CONFLICT, Mapper, groups, ids_of_map
+from .._map import CONFLICT, LABEL_LEVEL, Mapper, groups, ids_of_map
 from .._submission import common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
@@ -70,6 +70,7 @@ class Work(NamedTuple):
     # Only a repeat of failed calls has these two: its mark, and the key of the first map.
     mark: Mark | None = None
     first_key: str = ""
+    is_single_call: bool = False
 
 
 class Launched(NamedTuple):
@@ -100,7 +101,7 @@ class Launcher:
             self._offered = time.monotonic(), await self._transport.call("GET", "/job-types")
         return self._offered[1]
 
-    async def _has_level(self, level: int) -> bool:
+    async def has_level(self, level: int) -> bool:
         return bool((await self._offer()).get("feature_level", 0) >= level)
 
     async def launch(self, work: Work, key: str | None, *, is_new: bool = False) -> Launched:
@@ -159,7 +160,7 @@ class Launcher:
         kind, options = await self._job_type(work.options), work.options
         settings = settings_of(options, kind, is_executor=work.pool is not None)
         fields = await common_fields(kind, job_options_of(work.name, options, kind), self._known, self._transport)
-        if options.get("keep_warm") and await self._has_level(_KEEP_WARM_LEVEL):
+        if options.get("keep_warm") and await self.has_level(_KEEP_WARM_LEVEL):
             fields["keep_warm_secs"] = seconds_of(options["keep_warm"])
         is_kept = "keep_warm_secs" in fields
         packages, stamp = await self._store_packages(work, own, platform_of(options, kind), before)
@@ -179,6 +180,8 @@ class Launcher:
 
     async def _submit_calls(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> list[AsyncJob]:
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
+        if not work.is_single_call and await self.has_level(LABEL_LEVEL):
+            mapper.label(work.pool.id if work.pool else work.first_key or key)
         try:
             for portion in groups(differences.input_of(settings, calls) for calls in work.groups):
                 await mapper.add(portion)
@@ -292,7 +295,7 @@ class Launcher:
         own, needed = fields.get("resources") or {}, gpus.resources_for(torch)
         if not needed or own.keys() & {"min_cuda", "min_compute_capability"} or not (own or "image" in fields):
             return
-        if await self._has_level(gpus.LEVEL):
+        if await self.has_level(gpus.LEVEL):
             fields["resources"] = {**needed, **own}
 
     async def _limit_price(self, fields: dict[str, Any], work: Work, key: str) -> None:
