@@ -288,11 +288,17 @@ except ciro.ApiError as error:
 """
 
 
-def test_a_keyed_map_of_the_last_release_continues_unless_its_packages_differ(devnet, tmp_path):
+@pytest.fixture
+def last_release(tmp_path):
+    """The PYTHONPATH of its package."""
     archived = subprocess.run(["git", "-C", ROOT, "archive", LAST_RELEASE, "sdk/python/src"], capture_output=True)
     if archived.returncode:
         pytest.skip("this checkout lacks the last release")
-    subprocess.run(["tar", "-x"], input=archived.stdout, check=True)
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archived.stdout, check=True)
+    return str(tmp_path / "sdk/python/src")
+
+
+def test_a_keyed_map_of_the_last_release_continues_unless_its_packages_differ(devnet, tmp_path, last_release):
     for version in "12":
         wheel(".", "tool", version, f"MORE = {version}")
     Path("own.py").write_text("def twice(x): return 2 * x")
@@ -302,7 +308,7 @@ def test_a_keyed_map_of_the_last_release_continues_unless_its_packages_differ(de
         env = {**os.environ, "CIRO_NODE": devnet.urls()[0], "XDG_CACHE_HOME": str(tmp_path / cache), **env}
         return subprocess.check_output([sys.executable, "main.py", *arguments], env=env, text=True)
 
-    first = run("laptop", "1", PYTHONPATH=str(tmp_path / "sdk/python/src"))
+    first = run("laptop", "1", PYTHONPATH=last_release)
     assert first.endswith("[3, 5]\n")
     assert run("laptop", "1") == run("desktop", "1", "verbose") == first
     assert run("laptop", "2").startswith("idempotency_conflict") and "calls(" in run("desktop", "2")

@@ -1,15 +1,15 @@
 """Continues a keyed map that another release, or another state of this client, has submitted.
 
 The runner and its context are no part of a map's identity, but the cluster compares all shared files. So a map goes on
-with the runner that it has, if the packages beside that runner are the ones that are wanted now. The cluster compares
-everything else.
+with the runner that it has, if the packages beside that runner are the ones that are wanted now. It also keeps its
+limit for the age of GPUs, see `gpus.resources_for`. The cluster compares everything else.
 """
 
 import asyncio
 import tarfile
 import tempfile
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, NamedTuple
 
 from .._errors import ApiError, VerificationError
 from .._map import ids_of_map
@@ -25,14 +25,23 @@ Item = dict[str, Any]
 _RUNNER = {"_ciro", "cloudpickle", "ciro_runner.py", "ciro.py"}
 
 
-async def shared_files_of(transport: Transport, key: str) -> dict[str, Item] | None:
-    """By their names. None if the key has no job, or the cluster does not tell."""
+class Map(NamedTuple):
+    """What its jobs were submitted with."""
+
+    # By their names.
+    shared: dict[str, Item]
+    resources: dict[str, Any]
+
+
+async def map_with(transport: Transport, key: str) -> Map | None:
+    """None if the key has no job, or the cluster does not tell."""
     try:
         if not (ids := await ids_of_map(transport, key)):
             return None
-        return {it["name"]: it for it in (await transport.call("GET", f"/jobs/{ids[0]}/submission")).get("shared", [])}
+        fields = await transport.call("GET", f"/jobs/{ids[0]}/submission")
     except ApiError:
         return None
+    return Map({it["name"]: it for it in fields.get("shared", [])}, fields.get("resources") or {})
 
 
 def context_in(shared: dict[str, Item]) -> list[Item]:

@@ -106,7 +106,7 @@ class Launcher:
 
     async def launch(self, work: Work, key: str | None, *, is_new: bool = False) -> Launched:
         """With a key that is not new, the jobs may exist already."""
-        before = await earlier.shared_files_of(self._transport, key) if key and not is_new else None
+        before = await earlier.map_with(self._transport, key) if key and not is_new else None
         key, options = key or uuid.uuid4().hex, work.options
         self._warn_of_generators(work)
         for text in work.captured.warnings:
@@ -144,7 +144,7 @@ class Launcher:
                 self._warned.once(f"generator {name}", f"{text}, and draw the same numbers: {advice}")
 
     async def _submit_with_advice(
-        self, work: Work, own: OwnModules, key: str, before: dict[str, Item] | None
+        self, work: Work, own: OwnModules, key: str, before: earlier.Map | None
     ) -> list[AsyncJob]:
         try:
             return await self._submit(work, own, key, before)
@@ -156,22 +156,23 @@ class Launcher:
         self._known.forget()
         return await self._submit(work, own, key, before)
 
-    async def _submit(self, work: Work, own: OwnModules, key: str, before: dict[str, Item] | None) -> list[AsyncJob]:
+    async def _submit(self, work: Work, own: OwnModules, key: str, before: earlier.Map | None) -> list[AsyncJob]:
         kind, options = await self._job_type(work.options), work.options
         settings = settings_of(options, kind, is_executor=work.pool is not None)
         fields = await common_fields(kind, job_options_of(work.name, options, kind), self._known, self._transport)
         if options.get("keep_warm") and await self.has_level(_KEEP_WARM_LEVEL):
             fields["keep_warm_secs"] = seconds_of(options["keep_warm"])
         is_kept = "keep_warm_secs" in fields
-        packages, stamp = await self._store_packages(work, own, platform_of(options, kind), before)
+        machine = platform_of(options, kind)
+        packages, stamp = await self._store_packages(work, own, machine, before)
         fields["shared"] = [
             *fields.get("shared", []),
             *await self._store_code(work, _digest_of(settings) if is_kept else b"", own, stamp),
             *(item for _, item in packages.files),
-            *(await self._store_context(work, own, is_kept) if before is None else earlier.context_in(before)),
+            *(earlier.context_in(before.shared) if before else await self._store_context(work, own, is_kept)),
         ]
         if gpus.needs_gpu(options):
-            await self._require_driver(fields, packages.torch)
+            await self._require_gpu(fields, packages.torch, machine, before)
         if work.budget is not None:
             await self._limit_price(fields, work, key)
         if work.mark:
@@ -224,13 +225,13 @@ class Launcher:
         )
 
     async def _store_packages(
-        self, work: Work, own: OwnModules, machine: str, before: dict[str, Item] | None
+        self, work: Work, own: OwnModules, machine: str, before: earlier.Map | None
     ) -> tuple[bundle.Packages, object]:
         """Also returns the stamp of the own modules, which saves a turn of another thread."""
         async with self._installing:
             packages, stamp = await asyncio.to_thread(lambda: (self._prepare(work, own, machine), own.stamp()))
             if before:
-                packages = await earlier.with_runner_of(self._transport, before, packages)
+                packages = await earlier.with_runner_of(self._transport, before.shared, packages)
             unknown = [(path, item) for path, item in packages.files if path and not self._known.knows(item["sha256"])]
             if sum(item["size"] for _, item in unknown) > _LARGE_BYTES:
                 await self._announce([item for _, item in unknown])
@@ -290,13 +291,14 @@ class Launcher:
             context["is_executor"], context["executor_id"] = True, work.pool.id if is_kept else ""
         return [{"name": CONTEXT, **await self._known.upload(json.dumps(context).encode())}] if context else []
 
-    async def _require_driver(self, fields: dict[str, Any], torch: gpus.Torch | None) -> None:
-        """The user's own requirement wins. A job that reserves nothing does not begin to reserve a GPU."""
-        own, needed = fields.get("resources") or {}, gpus.resources_for(torch)
-        if not needed or own.keys() & {"min_cuda", "min_compute_capability"} or not (own or "image" in fields):
-            return
-        if await self.has_level(gpus.LEVEL):
-            fields["resources"] = {**needed, **own}
+    async def _require_gpu(
+        self, fields: dict[str, Any], torch: gpus.Torch | None, machine: str, before: earlier.Map | None
+    ) -> None:
+        """A job that reserves nothing does not begin to reserve a GPU."""
+        own = fields.get("resources") or {}
+        needed = gpus.resources_for(torch, machine, own, before.resources if before else None)
+        if needed != own and (own or "image" in fields) and await self.has_level(gpus.LEVEL):
+            fields["resources"] = needed
 
     async def _limit_price(self, fields: dict[str, Any], work: Work, key: str) -> None:
         price = price_within(int(await resolve_amount(work.budget, self._transport)), len(work.groups), work.options)

@@ -2,6 +2,8 @@
 
 import re
 
+from ..packages.gpus import NO_KERNELS
+
 MODELS = (
     'Call snapshot_download(NAME, local_dir="model") here, pass shared={"model": Path("model")}, and load it from '
     '"model" in a function with @functools.cache.'
@@ -17,6 +19,7 @@ _BY_TRACEBACK = {
     r"name resolution|Name or service not known|Network is unreachable": (
         "A container has no network. Pass the data in shared=, as a Path or a ciro.Url."
     ),
+    r"no kernel image is available": NO_KERNELS,
 }
 _BY_SUMMARY = {
     r"^ModuleNotFoundError": "Name its package in packages=[…] or in the file of requirements=.",
