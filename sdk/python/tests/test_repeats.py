@@ -1,11 +1,13 @@
 """Another process runs only the failed calls of a map with a key, and the map's key then gives all results."""
 
+import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from conftest import ROOT, running
+from conftest import ROOT, running, until
 from test_pools_cases import LAST_RELEASE
 
 from ciro import ApiError, CiroError, JobFailed
@@ -127,7 +129,7 @@ def test_the_key_gives_all_results_although_cancelled_jobs_do_not_tell_their_num
     assert list(ciro.calls(key)) == [8, 7, 6, 5, 4, 3, 2, 1]
 
 
-def test_a_repeat_of_other_positions_is_not_used_and_is_named(ciro, key, tmp_path, caplog):
+def test_a_repeat_is_used_although_a_job_was_retried_after_it(ciro, key, tmp_path):
     def work(number):
         if not (tmp_path / "repaired").exists():
             __import__("os")._exit(1) if number == 0 else sys.exit("damaged")
@@ -139,5 +141,88 @@ def test_a_repeat_of_other_positions_is_not_used_and_is_named(ciro, key, tmp_pat
     assert calls.repeat_failed() == [0, 1]
     calls.jobs[0].retry()
 
-    first, second = ciro.calls(key).results(return_exceptions=True)
-    assert first == 0 and isinstance(second, CiroError) and "an earlier repeat is not used" in caplog.text
+    assert list(ciro.calls(key)) == [0, 1]
+
+
+def test_a_repeat_whose_positions_are_lost_is_not_used_and_is_named(ciro, key, caplog, monkeypatch):
+    async def lost(*_):
+        return []
+
+    blocker = ciro.submit("nobody")
+    calls = ciro.function(lambda number: 1 / number, after=blocker).map([1, 0], key=key)
+    calls.cancel()
+    ciro.function(lambda number: number).repeat_failed([1, 0], key=key)
+    monkeypatch.setattr("ciro._functions.repeats._download_positions", lost)
+    monkeypatch.setattr("ciro._functions.calls.has_failed", lambda it: getattr(it, "job_id", "") == calls.jobs[1].id)
+
+    assert all(isinstance(it, JobFailed) for it in ciro.calls(key).results(return_exceptions=True))
+    assert "an earlier repeat is not used" in caplog.text
+
+
+def test_reading_never_undoes_a_repair_and_a_table_writes_no_files(ciro, key, tmp_path, caplog):
+    def write(name):
+        Path("out").mkdir(exist_ok=True)
+        Path("out", name).write_text("partial")
+        if name == "b" and not (tmp_path / "repaired").exists():
+            raise OSError("disk full")
+        Path("out", name).write_text("good")
+
+    def start():
+        return ciro.function(write, writes=["out"]).map(["a", "b", "c"], key=key, batch=2)
+
+    def files():
+        return {it.name: it.read_text() for it in Path("out").iterdir()}
+
+    calls, good = start(), dict.fromkeys("abc", "good")
+    assert len(calls.table()) == 3 and not Path("out").exists()
+    Path("repaired").touch()
+    calls.repeat_failed()
+    for read in (calls.table, lambda: list(start().results(return_exceptions=True)), start().repeat_failed):
+        read()
+        assert files() == good
+    assert "out/b is not replaced" in caplog.text
+
+    shutil.rmtree("out")
+    start().repeat_failed()
+    assert files() == good
+
+
+def test_a_result_that_is_too_large_for_this_client_is_not_paid_again(ciro, key, tmp_path):
+    def make(size):
+        with open(tmp_path / "ran", "a") as ran:
+            print(size, file=ran)
+        return bytes(200_000 // size)
+
+    calls = ciro.function(make, max_result_bytes=100_000).map([1, 0], key=key)
+    large, failed = calls.repeat_failed(return_exceptions=True)
+
+    assert large.code == "result_too_large" and isinstance(failed, ZeroDivisionError) and ran() == "001"
+    assert next(ciro.calls(key).results()) == bytes(200_000)
+
+
+@pytest.mark.parametrize("by_key", [False, True])
+def test_cancelling_a_map_stops_its_running_repeat(ciro, key, tmp_path, by_key):
+    def work(number):
+        if not (tmp_path / "repaired").exists():
+            raise OSError("disk full")
+        (tmp_path / "begun").touch()
+        __import__("time").sleep(100)
+
+    calls = ciro.function(work).map([0], key=key)
+    calls.jobs.wait()
+    Path("repaired").touch()
+    with ThreadPoolExecutor() as thread:
+        repeat = thread.submit(calls.repeat_failed, return_exceptions=True)
+        until(Path("begun").exists)
+        (ciro.jobs(key) if by_key else calls).cancel()
+        assert [it.state for it in repeat.result(60)] == ["cancelled"]
+
+
+def test_items_whose_class_was_edited_are_refused_with_a_way_on(ciro, key):
+    def item(divisor):
+        return type("Item", (), {"value": lambda _: 1 / divisor})()
+
+    function = ciro.function(lambda it: it.value())
+    function.map([item(0)], key=key).jobs.wait()
+    with pytest.raises(CiroError, match=r"edited a method.* map only those"):
+        function.repeat_failed([item(1)], key=key)

@@ -26,7 +26,7 @@ from ._functions.options import FunctionOptions
 from ._interrupts import each, inside_a_wait, waiting
 from ._jobs import AsyncJob, AsyncJobs, JobList
 from ._login import invitation_in
-from ._map import groups
+from ._map import groups, size_of_inputs
 from ._results import AsyncResult, ResultFields
 from ._statement import Statement
 from ._submission import Input, JobId, JobOptions
@@ -196,7 +196,7 @@ class Client:
         **options: Unpack[JobOptions],
     ) -> "Jobs":
         """Submits a job for each input, and returns them in that order. See `AsyncClient.map`."""
-        mapper = self._loop.run(self._twin._mapper(type, key, options))
+        mapper = self._loop.run(self._twin._mapper(type, key, options, size_of_inputs(inputs)))
         try:
             # The iterable runs in the caller's thread, where it may use this client.
             for group in groups(inputs):
@@ -218,9 +218,11 @@ def _unpickle_job(name: _ClientName, job_id: str) -> "Job":
     return _client_of(name, os.getpid()).job(job_id)
 
 
-def _unpickle_jobs(name: _ClientName, ids: list[str], label: str) -> "Jobs":
+def _unpickle_jobs(
+    name: _ClientName, ids: list[str], label: str, key: str = "", incomplete: CiroError | None = None
+) -> "Jobs":
     client = _client_of(name, os.getpid())
-    return Jobs(client, AsyncJobs([client._twin.job(job_id) for job_id in ids], label, None))
+    return Jobs(client, AsyncJobs([client._twin.job(job_id) for job_id in ids], label, None, key, incomplete))
 
 
 def _unpickle_result(name: _ClientName, job_id: str, answer: object) -> "Result":
@@ -254,7 +256,10 @@ class Job(JobId):
         self._client._loop.run(self._twin.retry())
 
     def wait(self, timeout: float | None = None) -> str:
-        """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds."""
+        """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds.
+
+        The job of a map is "removed" if retention has removed it before this client has seen its end.
+        """
         with waiting(self._twin._notice):
             return self._client._loop.run(self._twin.wait(timeout))
 
@@ -284,7 +289,8 @@ class Jobs(JobList[Job]):
         self._client, self._twin = client, twin
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _unpickle_jobs, (self._client._name, [job.id for job in self], self._twin._label)
+        ids, twin = [job.id for job in self], self._twin
+        return _unpickle_jobs, (self._client._name, ids, twin._label, twin._key, twin._incomplete)
 
     @overload
     def results(self) -> Iterator["Result"]: ...
@@ -307,7 +313,7 @@ class Jobs(JobList[Job]):
             self._client._loop.run(self._twin.wait())
 
     def cancel(self) -> None:
-        """Cancels those that have not ended."""
+        """Cancels those that have not ended, and the running repeats of a function's map."""
         self._client._loop.run(self._twin.cancel())
 
     def _each(self, items: AsyncGenerator[T, None]) -> Iterator[T]:

@@ -14,13 +14,14 @@ from ._balance import Balance, read_balance
 from ._ends import Ends
 from ._errors import ApiError, CiroError, JobFailed, Unreachable
 from ._functions.calls import AsyncCalls, notice_for
-from ._functions.fetched import fetched
+from ._functions.fetched import fetched_by_jobs, fetched_by_key
 from ._functions.function import AsyncFunction, P, R
 from ._functions.launcher import Launcher
 from ._functions.options import FunctionOptions
 from ._interrupts import Notice, name_submitted, waiting
-from ._jobs import AsyncJob, AsyncJobs
-from ._map import LABEL_LEVEL, Mapper, groups, ids_of_map
+from ._jobs import AsyncJob, AsyncJobs, jobs_of
+from ._keyed import MapSize, error_if_incomplete, find_map, size_of
+from ._map import LABEL_LEVEL, Mapper, groups, size_of_inputs
 from ._results import AsyncResult
 from ._settings import find_nodes
 from ._statement import Statement, read_statement
@@ -63,9 +64,11 @@ class AsyncClient:
 
     async def jobs(self, key: str, /) -> AsyncJobs:
         """The jobs of the map with this key, also of a function's map or call. It does not wait for them."""
-        if not (ids := await ids_of_map(self._transport, key)):
+        found = await find_map(self._transport, key)
+        if not found.ids:
             raise CiroError("unknown_key", f"the cluster has no map of this client with the key {key!r}")
-        return AsyncJobs([self.job(job_id) for job_id in ids], "jobs", None, key)
+        incomplete = error_if_incomplete(found, await size_of(self._transport, found))
+        return AsyncJobs(jobs_of(self._transport, self._ends, found), "jobs", None, key, incomplete)
 
     async def balance(self, client: str | None = None) -> Balance:
         """What a client has for its prepaid jobs; by default the client of the token."""
@@ -90,6 +93,7 @@ class AsyncClient:
         """Waits for the calls of a function by their key or their jobs, and returns them without the function.
 
         With a key, a call that `repeat_failed` has run again has its last result.
+        A map that was not submitted to its end raises `incomplete_map`.
         Of the options, `max_result_bytes`, `pickle_results` and `prints` count. Dataclasses come as dicts.
         """
         notice = notice_for(wanted, options)
@@ -100,12 +104,13 @@ class AsyncClient:
         self, wanted: str | JobId | Sequence[JobId], options: FunctionOptions, notice: Notice
     ) -> AsyncCalls[Any]:
         """Gives the notice the ids of a key."""
-        if isinstance(wanted, str):
-            notice.ids = await ids_of_map(self._transport, wanted)
+        found = await find_map(self._transport, wanted) if isinstance(wanted, str) else None
+        notice.ids = found.ids if found else notice.ids
         if not notice.ids:
             raise CiroError("unknown_key", f"the cluster has no calls of this client with the key {wanted!r}")
-        jobs = AsyncJobs([self.job(job_id) for job_id in notice.ids], "calls", None, notice.key)
-        return await fetched(jobs, notice.key, options)
+        if found:
+            return await fetched_by_key(self._transport, self._ends, found, options)
+        return await fetched_by_jobs([self.job(job_id) for job_id in notice.ids], options)
 
     async def run(
         self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]
@@ -139,7 +144,7 @@ class AsyncClient:
 
         An exception has the ids of the jobs that continue in `accepted`, and the key to continue with in `key`.
         """
-        mapper = await self._mapper(type, key, options)
+        mapper = await self._mapper(type, key, options, size_of_inputs(inputs))
         try:
             for group in groups(inputs):
                 await mapper.add(group)
@@ -149,13 +154,13 @@ class AsyncClient:
                 await mapper.abort(error)
                 raise
 
-    async def _mapper(self, type: str, key: str | None, options: JobOptions) -> Mapper:
+    async def _mapper(self, type: str, key: str | None, options: JobOptions, size: MapSize | None) -> Mapper:
         common = await common_fields(type, options, self._uploads, self._transport)
         mapper = Mapper(self._transport, self._ends, self._uploads, common, key)
         # Nodes of the first releases do not tell their level.
         with contextlib.suppress(ApiError):
             if await self._launcher.has_level(LABEL_LEVEL):
-                mapper.label(mapper.key)
+                mapper.label(mapper.key, size if await self._launcher.takes_sizes() else None)
         return mapper
 
     async def _submit(self, type: str, input: Input, key: str, options: JobOptions) -> AsyncJob:

@@ -19,7 +19,9 @@ from ._errors import CiroError, Unreachable
 from ._tasks import in_order
 from ._transport import BROKEN, Retries, Transport
 
-FINAL = frozenset({"completed", "failed", "cancelled"})
+# The state of a map's job that retention has removed. No node reports it.
+REMOVED = "removed"
+FINAL = frozenset({"completed", "failed", "cancelled", REMOVED})
 
 _LINGER_SECS = 5
 

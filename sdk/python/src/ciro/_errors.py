@@ -59,7 +59,10 @@ class RemoteError(CiroError):
 
 
 class JobFailed(CiroError):
-    """A job has failed or was cancelled. `log` is the end of its standard error, as far as a worker still has it."""
+    """A job has failed or was cancelled, or retention has removed the job of a map (`job_removed`).
+
+    `log` is the end of its standard error, as far as a worker still has it.
+    """
 
     job_id: str = ""
     state: str = ""

@@ -6,20 +6,21 @@ import itertools
 import os
 import time
 import uuid
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Literal, NoReturn, TypeVar, overload
 
 from . import _logs
-from ._ends import End, Ends
+from ._ends import REMOVED, End, Ends
 from ._errors import ApiError, CiroError, JobFailed
 from ._interrupts import Notice, cancel_by_key, each_async, waiting
+from ._keyed import UNKNOWN_JOB, Keyed, repeats_of
 from ._progress import tqdm
 from ._results import AsyncResult, Download, warn_of_unused_time
 from ._submission import JobId, with_checkpoint
 from ._tasks import in_order
 from ._timeout_risk import TimeoutRisk
-from ._transport import Transport
+from ._transport import Transport, log
 
 # However short the timeout, a node gets this long to tell whether the job has ended.
 _LOOK_SECS = 5
@@ -38,6 +39,8 @@ class AsyncJob(JobId):
         self._transport, self._ends, self._end = transport, ends, end
         # The job of a map has the map's notice.
         self._known_notice: Notice | None = None
+        # The cluster has had the job of a map. If it does not know it any more, the id is not mistyped.
+        self._is_of_map = False
 
     async def info(self) -> dict[str, Any]:
         """All fields of the job, as in `GET /jobs/{id}`."""
@@ -52,7 +55,7 @@ class AsyncJob(JobId):
         try:
             await self._transport.call("DELETE", f"/jobs/{self.id}")
         except ApiError as error:
-            if error.code != "already_finished":
+            if error.code != "already_finished" and not self._is_removed_by(error):
                 raise
 
     async def retry(self) -> None:
@@ -60,18 +63,41 @@ class AsyncJob(JobId):
         await self._transport.call("POST", f"/jobs/{self.id}/retry")
 
     async def wait(self, timeout: float | None = None) -> str:
-        """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds."""
+        """Returns "completed", "failed" or "cancelled". Raises TimeoutError after `timeout` seconds.
+
+        The job of a map is "removed" if retention has removed it before this client has seen its end.
+        """
         with waiting(self._notice):
             return (await self._wait(timeout)).state
 
     async def result(self, timeout: float | None = None) -> AsyncResult:
         """Waits as `wait` does. Raises JobFailed unless the job has completed."""
         with waiting(self._notice):
-            return await self._result(timeout)
+            with self._failing_if_removed():
+                return await self._result(timeout)
+
+    @contextlib.contextmanager
+    def _failing_if_removed(self) -> Iterator[None]:
+        try:
+            yield
+        except ApiError as error:
+            if not self._is_removed_by(error):
+                raise
+            raise self._removal() from None
+
+    def _is_removed_by(self, error: ApiError) -> bool:
+        return self._is_of_map and error.code == UNKNOWN_JOB
+
+    def _removal(self) -> JobFailed:
+        failure = JobFailed("job_removed", "retention has removed the job and its result")
+        failure.job_id, failure.state = self.id, REMOVED
+        return failure
 
     async def _result(self, timeout: float | None) -> AsyncResult:
         while True:
             end = await self._wait(timeout)
+            if end.state == REMOVED:
+                raise self._removal()
             query = {"min_index": end.log_index}
             if end.state == "completed":
                 answer = await self._transport.call("GET", f"/jobs/{self.id}/result", query)
@@ -135,8 +161,16 @@ class AsyncJob(JobId):
         end = self._end
         # A retry can undo a failure.
         if end is None or (end.done() and (end.exception() or end.result().state == "failed")):
-            end = self._end = await self._ends.of(self.id)
+            end = self._end = await self._read_end()
         return end
+
+    async def _read_end(self) -> "asyncio.Future[End]":
+        try:
+            return await self._ends.of(self.id)
+        except ApiError as error:
+            if not self._is_removed_by(error):
+                raise
+            return self._ends.expect(self.id, REMOVED, 0)
 
     def _completed_at(self) -> int:
         """The log index at which the job is known to have completed, or 0."""
@@ -158,6 +192,11 @@ class AsyncJob(JobId):
         failure.job_id, failure.state = self.id, job["state"]
         failure.log = await _logs.tail(self._transport, self.id) if job["attempt"] else ""
         return failure
+
+
+def jobs_of(transport: Transport, ends: Ends, found: Keyed) -> list[AsyncJob]:
+    removed = {it: ends.expect(it, REMOVED, 0) for it in found.removed}
+    return [AsyncJob(transport, ends, it, removed.get(it)) for it in found.ids]
 
 
 async def _first_results(jobs: list[AsyncJob]) -> list[AsyncResult]:
@@ -204,8 +243,19 @@ class JobList(Sequence[J]):
 
 
 class AsyncJobs(JobList[AsyncJob]):
-    def __init__(self, jobs: list[AsyncJob], label: str, progress: bool | None, key: str = "") -> None:
+    def __init__(
+        self,
+        jobs: list[AsyncJob],
+        label: str,
+        progress: bool | None,
+        key: str = "",
+        incomplete: CiroError | None = None,
+    ) -> None:
+        """`incomplete` says that these are only the first jobs of their map."""
         super().__init__(jobs)
+        self._key, self._incomplete = key, incomplete
+        for job in jobs:
+            job._is_of_map = bool(key)
         ids = [job.id for job in jobs]
         if key:
             self._use(Notice(ids, key, f"list(client.jobs({key!r}).results())", cancel_by_key(key)))
@@ -234,6 +284,7 @@ class AsyncJobs(JobList[AsyncJob]):
         """The results in the order of the inputs.
 
         A job that did not complete raises JobFailed. With `return_exceptions`, that is yielded in its place.
+        So does a job that retention has removed. A map that was not submitted to its end raises `incomplete_map`.
         """
         portions = each_async(self._portions(return_exceptions), self._notice, self._has_unfinished)
         async with contextlib.aclosing(portions):
@@ -252,6 +303,8 @@ class AsyncJobs(JobList[AsyncJob]):
                     return failure
                 raise
 
+        if self._incomplete:
+            raise self._incomplete
         done = 0
         with self._bar() as bar:
             while following := self._jobs[done : done + _RESULTS_MAX]:
@@ -285,6 +338,8 @@ class AsyncJobs(JobList[AsyncJob]):
         async def watch(job: AsyncJob) -> None:
             (await job._expect_end()).add_done_callback(lambda end: ended.put_nowait((job, end)))
 
+        if self._incomplete:
+            log.warning("%s", self._incomplete)
         with self._bar() as bar:
             async for _ in in_order(map(watch, self._jobs)):
                 pass
@@ -303,10 +358,28 @@ class AsyncJobs(JobList[AsyncJob]):
                 await completed._check_bill()
 
     async def cancel(self) -> None:
-        """Cancels those that have not ended."""
-        async for _ in in_order(job.cancel() for job in self._jobs):
-            pass
+        """Cancels those that have not ended, and the running repeats of a function's map."""
+        await _cancel_all(self._jobs)
+        await _cancel_all(await self._of_repeats())
+
+    async def _of_repeats(self) -> list[AsyncJob]:
+        if not self._key or not self._jobs:
+            return []
+        transport, ends = self._jobs[0]._transport, self._jobs[0]._ends
+        try:
+            repeats = [it async for it in repeats_of(transport, self._key)]
+        except ApiError as error:
+            # Nodes of version 0.2.0 lack the route.
+            if error.status not in (400, 404):
+                raise
+            return []
+        return [job for it in repeats for job in AsyncJobs(jobs_of(transport, ends, it), "", False, it.key)]
 
     def _bar(self) -> "tqdm[NoReturn]":
         disable = None if self._progress is None else not self._progress
         return tqdm(total=len(self), desc=self._label, unit="job", disable=disable)
+
+
+async def _cancel_all(jobs: list[AsyncJob]) -> None:
+    async for _ in in_order(job.cancel() for job in jobs):
+        pass

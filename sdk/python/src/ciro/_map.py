@@ -13,13 +13,14 @@ import hashlib
 import json
 import os
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
 from ._ends import Ends
 from ._errors import ApiError, SubmissionRefused
 from ._interrupts import cancel_by_key, name_submitted
 from ._jobs import AsyncJob
+from ._keyed import MapSize, error_if_incomplete, find_map, key_at, size_of
 from ._submission import Input, submission
 from ._tasks import in_order
 from ._transport import NO_ROOM, Retries, Transport, log
@@ -40,6 +41,8 @@ _SMALL_BYTES = 4096
 _LAST_ANSWER_SECS = 10
 
 CONFLICT = "idempotency_conflict"
+FORGOTTEN = "job_forgotten"
+_LASTING = (CONFLICT, FORGOTTEN)
 
 # From this feature level on, a job can name its map. That label has at most so many bytes.
 LABEL_LEVEL = 7
@@ -61,6 +64,14 @@ def groups(inputs: Iterable[Input]) -> Iterator[list[Input]]:
     yield group
 
 
+def size_of_inputs(inputs: Iterable[Input]) -> MapSize | None:
+    # A progress bar around a generator has a `__len__` that raises.
+    with contextlib.suppress(TypeError):
+        if isinstance(inputs, Sized) and len(inputs):
+            return MapSize(len(inputs), 1)
+    return None
+
+
 class Mapper:
     def __init__(
         self, transport: Transport, ends: Ends, uploads: Uploads, common: dict[str, Any], key: str | None
@@ -74,12 +85,19 @@ class Mapper:
         # The smallest request that a proxy has refused.
         self._refused_bytes = float("inf")
         self._label_bytes = 0
+        self._size: MapSize | None = None
+        # The inputs whose batches have been sent, and the refusal of the first one whose job is removed.
+        self._sent = 0
+        self._removed: ApiError | None = None
 
-    def label(self, key: str) -> None:
-        """Names the map in its jobs. The label does not count towards a batch's bytes, so it changes no id."""
-        fits = key.isprintable() and len(key.encode()) <= _LABEL_BYTES
-        field = {"map": key if fits else hashlib.sha256(key.encode()).hexdigest()}
-        self._common, self._label_bytes = self._common | field, len(json.dumps(field))
+    def label(self, key: str | None, size: MapSize | None) -> None:
+        """Gives the jobs their map's name and size. Labels do not count towards a batch's bytes, and change no id."""
+        fields: dict[str, Any] = {"map_size": size._asdict()} if size else {}
+        if key:
+            fits = key.isprintable() and len(key.encode()) <= _LABEL_BYTES
+            fields["map"] = key if fits else hashlib.sha256(key.encode()).hexdigest()
+        self._common, self._size = self._common | fields, size
+        self._label_bytes = len(json.dumps(fields)) if fields else 0
 
     async def add(self, group: list[Input]) -> None:
         """Reads the inputs, and submits each batch that is full."""
@@ -95,6 +113,8 @@ class Mapper:
 
     async def finish(self) -> list[AsyncJob]:
         await self._flush()
+        if self._removed:
+            raise self._removed
         return self._accepted()
 
     async def abort(self, error: BaseException, again: str = "") -> None:
@@ -109,7 +129,7 @@ class Mapper:
             await asyncio.wait_for(asyncio.gather(self._request, return_exceptions=True), _LAST_ANSWER_SECS)
         except asyncio.TimeoutError:
             log.warning("the last batch was not answered, so its jobs may exist too")
-        if isinstance(error, ApiError) and error.status < 500 and (not self._jobs or error.code == CONFLICT):
+        if isinstance(error, ApiError) and error.status < 500 and (not self._jobs or error.code in _LASTING):
             # A repeat would be refused too.
             vars(error).update(accepted=[job.id for job in self._accepted()], key=self.key)
             return
@@ -121,22 +141,39 @@ class Mapper:
 
     async def _flush(self) -> None:
         batch, self._batch, self._batch_bytes = self._batch, [], 0
+        start, self._sent = self._sent, self._sent + len(batch)
         if self._common.get("secrets"):
             # A batch takes no secrets.
-            for line in batch:
-                self._request = asyncio.create_task(self._post_alone(line, len(self._jobs)))
-                await asyncio.shield(self._request)
+            for position, line in enumerate(batch, start):
+                self._request = asyncio.create_task(self._post_alone(line, position))
+                try:
+                    await asyncio.shield(self._request)
+                except ApiError as error:
+                    await self._raise_or_postpone(error)
         elif batch:
-            await self._submit(batch, len(self._jobs), 0)
+            await self._submit(batch, start, 0)
+
+    async def _raise_or_postpone(self, error: ApiError) -> None:
+        """A map that was interrupted submits its remaining inputs, although retention has removed earlier jobs."""
+        if error.code != FORGOTTEN:
+            raise error
+        if self._removed:
+            return
+        error.hint = (
+            f"Retention has removed jobs of this map. jobs({self.key!r}).results(return_exceptions=True) has the other "
+            "results, and an error for each removed job. Submit only those inputs with a new key."
+        )
+        found = await find_map(self._transport, self.key)
+        size = await size_of(self._transport, found)
+        if size != self._size or not error_if_incomplete(found, size):
+            raise error
+        self._removed = error
 
     async def _post_alone(self, body: bytes, position: int) -> list[Any]:
-        headers = {"Content-Type": "application/json", "Idempotency-Key": self._key_at(position)}
+        headers = {"Content-Type": "application/json", "Idempotency-Key": key_at(self.key, position)}
         job = await self._transport.call("POST", "/jobs", body=body, headers=headers)
         self._jobs[position] = AsyncJob(self._transport, self._ends, job["id"])
         return []
-
-    def _key_at(self, position: int) -> str:
-        return _key_at(self.key, position)
 
     async def _submit(self, lines: list[bytes], start: int, first: int) -> None:
         """Submits the lines from `first` on of the batch at `start`, in halves if they are too many for a proxy."""
@@ -158,15 +195,17 @@ class Mapper:
             self._request = asyncio.create_task(self._post(body, start, first))
             # A cancel leaves the request running, for `abort`.
             await asyncio.wait([self._request])
-            if not (refused := self._request.result()):
+            refused = self._request.result()
+            waiting = [item for item in refused if item["problem"]["code"] in NO_ROOM]
+            for final in (item for item in refused if item["problem"]["code"] not in NO_ROOM):
+                await self._raise_or_postpone(_refusal(final, start + first + final["index"]))
+            if not waiting:
                 return
-            if final := next((item for item in refused if item["problem"]["code"] not in NO_ROOM), None):
-                raise _refusal(final, start + first + final["index"])
-            await retries.wait_for_room(ApiError.of(refused[0]["status"], refused[0]["problem"]), 1)
+            await retries.wait_for_room(ApiError.of(waiting[0]["status"], waiting[0]["problem"]), 1)
 
     async def _post(self, body: bytes, start: int, first: int) -> list[Any]:
         """Notes the accepted jobs, and returns the refused items."""
-        key = self._key_at(start)
+        key = key_at(self.key, start)
         headers = {"Content-Type": "application/x-ndjson", "Idempotency-Key": key, "Prefer": "return=minimal"}
         query = {"first_index": first} if first else None
         async with self._ends.listening() as is_unbroken:
@@ -178,20 +217,6 @@ class Mapper:
                     end = self._ends.expect(job["id"], job["state"], answer["applied_index"]) if is_unbroken() else None
                     self._jobs[start + first + item["index"]] = AsyncJob(self._transport, self._ends, job["id"], end)
         return [item for item in answer["results"] if item["status"] >= 400]
-
-
-def _key_at(key: str, position: int) -> str:
-    return f"{hashlib.sha256(key.encode()).hexdigest()}-{position}"
-
-
-async def ids_of_map(transport: Transport, key: str) -> list[str]:
-    """The jobs that a map with this key has submitted."""
-    ids: list[str] = []
-    while True:
-        query = {"key": _key_at(key, len(ids)), "consistency": "linearizable"}
-        if not (found := (await transport.call("GET", "/jobs/keyed", query))["ids"]):
-            return ids
-        ids += found
 
 
 def _refusal(item: Any, index: int) -> SubmissionRefused:

@@ -69,13 +69,13 @@ class Calls(Generic[R]):
             return self._loop.run(self._twin.repeat_failed(return_exceptions=return_exceptions))
 
     def table(self) -> Table:
-        """A row for each call. The calls of one job share its seconds and its price evenly."""
+        """A row for each call. The calls of one job share its seconds and its price evenly. It writes no files."""
         with waiting(self._twin._notice):
             return self._loop.run(self._twin.table())
 
     def cancel(self) -> None:
-        """Cancels the calls that have not ended."""
-        self.jobs.cancel()
+        """Cancels the calls that have not ended, also those of a running `repeat_failed`."""
+        self._loop.run(self._twin.cancel())
 
     def _each_group(self, ordered: bool) -> Iterator[Group]:
         twin = self._twin

@@ -3,33 +3,32 @@
 import asyncio
 import contextlib
 import dataclasses
-import io
 import itertools
-import math
 import sys
-import tempfile
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar, overload
 
 from .. import _logs
+from .._ends import REMOVED
 from .._errors import CiroError, JobFailed, RemoteError, VerificationError
 from .._interrupts import Notice, cancel_by_key, each_async, waiting
-from .._jobs import AsyncJob, AsyncJobs
+from .._jobs import AsyncJob, AsyncJobs, jobs_of
+from .._keyed import MapSize
 from .._results import AsyncResult
 from .._submission import JobId, job_ids
 from .._tasks import in_order
 from .._transport import log
-from . import repeats
+from . import counts, repeats
 from .on_worker._ciro import failure_log
 from .options import FunctionOptions, is_compared
-from .results import answers
+from .outcomes import has_failed, outcomes_of
 from .results.advice import advice_on
 from .results.origin import Origin
 from .results.remote_errors import printable
+from .results.written import Taking
 
 R = TypeVar("R")
 
-_RESULT_BYTES = 256 << 20
 # So many jobs of a map are followed at once. The prints of the others come later.
 _FOLLOWED = 16
 # A result waits this long for the last prints, whose worker may be gone.
@@ -76,8 +75,15 @@ def _show(line: str) -> None:
     print(line.encode(encoding, "replace").decode(encoding), flush=True)
 
 
-def failed_in(outcomes: Iterable[Any]) -> list[int]:
-    return [place for place, outcome in enumerate(outcomes) if isinstance(outcome, CiroError)]
+def _is_removed(outcome: object) -> bool:
+    return isinstance(outcome, JobFailed) and outcome.state == REMOVED
+
+
+async def _owed_for(job: AsyncJob) -> int | None:
+    """None if retention has removed the job."""
+    with contextlib.suppress(JobFailed), job._failing_if_removed():
+        return int((await job.info())["owed"] or 0)
+    return None
 
 
 def notice_for(wanted: str | JobId | Sequence[JobId], options: FunctionOptions) -> Notice:
@@ -104,20 +110,21 @@ class AsyncCalls(Generic[R]):
         jobs: AsyncJobs,
         key: str,
         parameters: list[dict[str, Any]],
-        size: int,
+        per_job: list[int],
         options: FunctionOptions,
         origin: Origin | None,
         submit: "Callable[[Sequence[int], str], Awaitable[AsyncCalls[R]]] | None" = None,
     ) -> None:
-        """`submit` makes new jobs for the calls at some positions, with a key."""
+        """`per_job` counts each job's calls. `submit` makes new jobs for the calls at some positions, with a key."""
         self._submit = submit
         self.jobs, self.key, self._origin, self._reasons = jobs, key, origin, set[str]()
-        self._parameters, self._size, self._options = parameters, size, options
+        self._parameters, self._per_job, self._options = parameters, per_job, options
         self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
         jobs._use(dataclasses.replace(notice_for(key or jobs, options), ids=[job.id for job in jobs]))
         # The repeats that were read last, each with the positions of its calls.
         self._used: list[tuple[list[int], AsyncCalls[R]]] = []
         self._notice_of_repeat: Notice | None = None
+        self._awaited_repeat: AsyncJobs | None = None
 
     def __len__(self) -> int:
         return len(self._parameters)
@@ -151,15 +158,16 @@ class AsyncCalls(Generic[R]):
         """Runs the failed and cancelled calls once more, and returns the results of all calls in their order.
 
         It uses the results of earlier repeats, also those of another process with the same `key`.
+        A call whose job retention has removed runs again. One whose result this client cannot read does not.
         """
         if not self._submit:
             hint = f"The function's repeat_failed(items, key={self.key!r}) runs the failed ones again."
             raise CiroError("no_function", "these calls were fetched without their function", hint)
         with waiting(self._notice):
             outcomes: list[Any] = [outcome async for outcome in self.results(return_exceptions=True)]
-            newest = {place: outcomes[place] for place in failed_in(outcomes)}
+            newest = {place: outcome for place, outcome in enumerate(outcomes) if has_failed(outcome)}
             if key := await self._add_repeats(newest):
-                failed = [place for place, outcome in newest.items() if isinstance(outcome, CiroError)]
+                failed = [place for place, outcome in newest.items() if has_failed(outcome)]
                 self._note_repeat(key, [])
                 await self._take(await self._submit(failed, key), failed, newest)
         outcomes = [newest.get(place, outcome) for place, outcome in enumerate(outcomes)]
@@ -168,30 +176,38 @@ class AsyncCalls(Generic[R]):
     async def _add_repeats(self, newest: dict[int, Any]) -> str | None:
         """Updates the outcomes of failed calls from the repeats that exist. Returns the next one's key, if any fail."""
         key, self._used = self.key, []
-        while failed := [place for place, outcome in newest.items() if isinstance(outcome, CiroError)]:
-            repeat = await repeats.after(self.jobs[0]._transport, key, failed)
-            if not repeat.ids:
-                return repeat.key
-            key = repeat.key
-            self._note_repeat(key, repeat.ids)
-            await self._take(await self._calls_of(repeat, failed), failed, newest)
+        while failed := [place for place, outcome in newest.items() if has_failed(outcome)]:
+            before_retention = [place for place in failed if not _is_removed(newest[place])]
+            likely = [failed, before_retention] if 0 < len(before_retention) < len(failed) else [failed]
+            repeat = await repeats.after(self.jobs[0]._transport, key, len(self), likely)
+            key = repeat.jobs.key
+            if not repeat.jobs.ids:
+                return key
+            if repeat.positions:
+                self._note_repeat(key, repeat.jobs.ids)
+                await self._take(await self._calls_of(repeat), repeat.positions, newest)
         return None
 
-    async def _calls_of(self, repeat: repeats.Repeat, failed: list[int]) -> "AsyncCalls[R]":
-        transport, ends, options = self.jobs[0]._transport, self.jobs[0]._ends, self._options
-        found = [AsyncJob(transport, ends, job_id) for job_id in repeat.ids]
-        jobs = AsyncJobs(found, self.jobs._label, self.jobs._progress, repeat.key)
-        size = repeat.mark.size if repeat.mark else (await count_and_size(jobs, options, len(failed)))[1]
-        # An interrupted submission has only its first jobs. The other calls stay failed.
-        parameters = [self._parameters[place] for place in failed[: size * len(jobs)]]
-        return AsyncCalls(jobs, repeat.key, parameters, size, options, self._origin)
+    async def _calls_of(self, repeat: repeats.Repeat) -> "AsyncCalls[R]":
+        found, total = jobs_of(self.jobs[0]._transport, self.jobs[0]._ends, repeat.jobs), len(repeat.positions)
+        jobs = AsyncJobs(found, self.jobs._label, self.jobs._progress, repeat.jobs.key)
+        if repeat.size:
+            # An interrupted submission has only its first jobs. The other calls stay failed.
+            per_job = MapSize(total, repeat.size).counts()[: len(jobs)]
+        else:
+            per_job = await counts.of_unlabelled_map(jobs, self._options, total)
+        parameters = [self._parameters[place] for place in repeat.positions[: sum(per_job)]]
+        return AsyncCalls(jobs, repeat.jobs.key, parameters, per_job, self._options, self._origin)
 
-    async def _take(self, repeat: "AsyncCalls[R]", failed: list[int], newest: dict[int, Any]) -> None:
+    async def _take(self, repeat: "AsyncCalls[R]", positions: list[int], newest: dict[int, Any]) -> None:
+        """A call that has succeeded meanwhile, because its job was retried, keeps that result."""
         self._note_repeat(repeat.key, [job.id for job in repeat.jobs])
+        self._awaited_repeat = repeat.jobs
         async for place, outcome in repeat.as_completed(return_exceptions=True):
-            newest[failed[place]] = outcome
-        self._used.append((failed, repeat))
-        self._notice_of_repeat = None
+            if has_failed(newest.get(positions[place])):
+                newest[positions[place]] = outcome
+        self._used.append((positions, repeat))
+        self._notice_of_repeat = self._awaited_repeat = None
 
     def _note_repeat(self, key: str, ids: list[str]) -> None:
         """The first map's key fetches all results, but only the repeat has jobs to cancel."""
@@ -207,13 +223,13 @@ class AsyncCalls(Generic[R]):
         return each_async(self._groups(ordered), self._notice, self.jobs._has_unfinished)
 
     async def table(self) -> Table:
-        """A row for each call. The calls of one job share its seconds and its price evenly."""
+        """A row for each call. The calls of one job share its seconds and its price evenly. It writes no files."""
         with waiting(self._notice):
             return await self._rows()
 
     async def _rows(self) -> Table:
-        groups, table = [group async for group in self._groups(ordered=True)], Table()
-        owed = [int(info["owed"] or 0) async for info in in_order(group.job.info() for group in groups)]
+        groups, table = [group async for group in self._groups(ordered=True, writes=False)], Table()
+        owed = [amount async for amount in in_order(_owed_for(group.job) for group in groups)]
         for group, amount in zip(groups, owed, strict=True):
             count = len(group.outcomes)
             seconds = None if group.duration_ms is None else group.duration_ms / 1000 / count
@@ -223,23 +239,27 @@ class AsyncCalls(Generic[R]):
                     "result": None if error else outcome,
                     "error": error,
                     "seconds": seconds,
-                    "price": (amount + place) // count,
+                    "price": None if amount is None else (amount + place) // count,
                 }
                 given = self._parameters[group.first + place].items()
                 table.append({**{f"{name}_" if name in own else name: value for name, value in given}, **own})
         return table
 
     async def cancel(self) -> None:
-        """Cancels the calls that have not ended."""
+        """Cancels the calls that have not ended, also those of a running `repeat_failed`."""
         await self.jobs.cancel()
+        # The key alone does not lead to a repeat of version 0.5.0, or to those after it.
+        if self._awaited_repeat:
+            await self._awaited_repeat.cancel()
 
     async def _only_group(self) -> Group:
         (group,) = [group async for group in self._groups(ordered=True)]
         return group
 
-    async def _groups(self, ordered: bool) -> AsyncGenerator[Group, None]:
+    async def _groups(self, ordered: bool, writes: bool = True) -> AsyncGenerator[Group, None]:
         """A large result is downloaded only when its turn has come."""
         places = {job.id: place for place, job in enumerate(self.jobs)}
+        firsts = [0, *itertools.accumulate(self._per_job)]
         # The prints of a checked or compared job are hidden until it has ended.
         is_live = self._options.get("prints", True) and not is_compared(self._options)
         followers = {job.id: asyncio.create_task(self._follow(job)) for job in self.jobs if is_live}
@@ -249,7 +269,8 @@ class AsyncCalls(Generic[R]):
                 done = 0
                 async for job, result in ends:
                     self.jobs._note([result], done := done + 1)
-                    yield await self._read(job, places[job.id] * self._size, result)
+                    place, origin = places[job.id], await self._origin_for(writes)
+                    yield await self._read(job, firsts[place], self._per_job[place], result, origin)
         finally:
             for task in tasks:
                 task.cancel()
@@ -321,51 +342,31 @@ class AsyncCalls(Generic[R]):
             self._reasons.add(explanation["reason"])
             log.warning("job %s waits: %s", job.id, printable(explanation["detail"]))
 
-    async def _read(self, job: AsyncJob, first: int, result: AsyncResult | JobFailed) -> Group:
-        count = min(self._size, len(self) - first)
+    async def _origin_for(self, writes: bool) -> Origin | None:
+        """It asks again for each job, because a repeat may begin while the results are read."""
+        if not self._origin or not self._origin.writes:
+            return self._origin
+        if not writes:
+            return self._origin._replace(taking=Taking.NONE)
+        is_repeated = self._used or await repeats.exists_after(self.jobs[0]._transport, self.key)
+        return self._origin._replace(taking=Taking.NEW) if is_repeated else self._origin
+
+    async def _read(
+        self, job: AsyncJob, first: int, count: int, result: AsyncResult | JobFailed, origin: Origin | None
+    ) -> Group:
         if isinstance(result, JobFailed):
             result.hint = f"{advice_on(result.code)} {result.hint}".strip()
             return Group(job, first, [result] * count, None)
         try:
-            outcomes = await _outcomes(job, result, count, self._options, self._origin)
-        except VerificationError as error:
+            with job._failing_if_removed():
+                outcomes = await outcomes_of(job, result, count, self._options, origin)
+        except (VerificationError, JobFailed) as error:
             outcomes = [error] * count
         for place, outcome in enumerate(outcomes, first):
             if isinstance(outcome, RemoteError) and outcome.code == "crash":
                 given = ", ".join(f"{name}={_cell(repr(value))}" for name, value in self._parameters[place].items())
                 outcome.detail = outcome.traceback = f"call {place} ({given}): {outcome.detail}"
         return Group(job, first, outcomes, result.duration_ms)
-
-
-async def _outcomes(
-    job: AsyncJob, result: AsyncResult, count: int | None, options: FunctionOptions, origin: Origin | None
-) -> list[Any]:
-    """The whole result is downloaded, with the function's outputs, because only that proves its digest."""
-    may_unpickle = options.get("pickle_results", False) and (await job.info())["worker_trusted"]
-    most = options.get("max_result_bytes", _RESULT_BYTES)
-    with io.BytesIO() if result.size < 1 << 20 else tempfile.TemporaryFile() as archive:
-        await result._write(archive)
-        archive.seek(0)
-        return await asyncio.to_thread(answers.read, archive, job.id, count, most, may_unpickle, origin)
-
-
-async def count_and_size(jobs: AsyncJobs, options: FunctionOptions, total: int | None) -> tuple[int, int]:
-    """The number of calls of a map, and of each job but the last. A failed job tells none, so `total` helps."""
-
-    async def count_of(candidates: list[AsyncJob]) -> int:
-        for job in candidates:
-            with contextlib.suppress(JobFailed, VerificationError):
-                return len(await _outcomes(job, await job.result(), None, options, None))
-        return 0
-
-    last, size, others = await count_of(jobs[-1:]), await count_of(jobs[:-1]), len(jobs) - 1
-    if total:
-        likely = size or ((total - last) // others if last and others else math.ceil(total / len(jobs)))
-        rest = total - likely * others
-        if 0 < rest <= likely and last in (0, rest):
-            return total, likely
-    size = max(size, last, 1)
-    return size * others + (last or 1), size
 
 
 class AsyncCall(Generic[R]):

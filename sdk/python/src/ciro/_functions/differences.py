@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import IO, Any
 
 from .._errors import ApiError, VerificationError
+from .._keyed import Keyed
 from .._tasks import in_order
 from .._transport import Transport
 from .._uploads import digest_of
@@ -34,15 +35,34 @@ def input_of(settings: Settings, calls: list[object]) -> bytes:
     return pickle.dumps((settings, calls), 4)
 
 
-async def has_arguments(transport: Transport, ids: list[str], settings: Settings, groups: list[list[object]]) -> bool:
-    """Whether these jobs have exactly these calls. Their timeout may have been another one."""
+async def has_arguments(transport: Transport, found: Keyed, settings: Settings, groups: list[list[object]]) -> bool:
+    """Whether these jobs have exactly these calls. Their timeout may have been another one.
+
+    A removed job cannot be compared, but its calls have no results that could be taken for those of others.
+    """
 
     async def is_equal(job_id: str, calls: list[object]) -> bool:
+        if job_id in found.removed:
+            return True
         job = await transport.call("GET", f"/jobs/{job_id}")
         digest = hashlib.sha256(input_of(with_timeout(settings, job["timeout_secs"]), calls)).hexdigest()
         return bool(job["input"]["sha256"].removeprefix("0x") == digest)
 
-    return len(ids) == len(groups) and all([it async for it in in_order(map(is_equal, ids, groups), 8)])
+    return len(found.ids) == len(groups) and all([it async for it in in_order(map(is_equal, found.ids, groups), 8)])
+
+
+def advice_on_arguments(key: str, has_size: bool, has_classes: bool) -> str:
+    """For a `repeat_failed` whose items are not those of the map."""
+    advice = ["Pass all its items in their order, also those that succeeded."]
+    if has_classes:
+        advice.append(
+            "An object of a class of your script includes that class, so it differs after you have edited a method. "
+            f"Then see in calls({key!r}).results(return_exceptions=True) which items have failed, and map only those "
+            "with a new key."
+        )
+    if not has_size:
+        advice.append("If the map was interrupted while it was submitted, the same map with its key continues it.")
+    return " ".join(advice)
 
 
 async def of_fields(transport: Transport, job_id: str, fields: dict[str, Any]) -> list[str]:

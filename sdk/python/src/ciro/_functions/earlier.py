@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 from .._errors import ApiError, VerificationError
-from .._map import ids_of_map
+from .._keyed import find_map
 from .._results import Download
 from .._transport import Transport
 from .._uploads import digest_of
@@ -36,7 +36,7 @@ class Map(NamedTuple):
 async def map_with(transport: Transport, key: str) -> Map | None:
     """None if the key has no job, or the cluster does not tell."""
     try:
-        if not (ids := await ids_of_map(transport, key)):
+        if not (ids := (await find_map(transport, key)).kept()):
             return None
         fields = await transport.call("GET", f"/jobs/{ids[0]}/submission")
     except ApiError:

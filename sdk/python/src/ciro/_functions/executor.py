@@ -335,7 +335,7 @@ class Executor(concurrent.futures.Executor):
         jobs, count = AsyncJobs(submitted, work.name, False, key), len(job.calls)
         job.id = jobs[0].id
         reading = asyncio.create_task(
-            AsyncCalls[Any](jobs, key, [{}] * count, count, work.options, origin)._only_group()
+            AsyncCalls[Any](jobs, key, [{}] * count, [count], work.options, origin)._only_group()
         )
         try:
             while not reading.done() and not job.is_aborted:

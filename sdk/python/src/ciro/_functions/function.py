@@ -11,6 +11,7 @@ from typing_extensions import Self, Unpack
 
 from .._interrupts import waiting
 from .._jobs import AsyncJobs
+from .._keyed import MapSize
 from . import repeats
 from .calls import AsyncCall, AsyncCalls
 from .capture.pickling import Pickling
@@ -103,12 +104,12 @@ class Wrapper(Generic[P, R]):
 
         def calls_of(launched: Launched, places: Sequence[int]) -> AsyncCalls[R]:
             jobs, given = AsyncJobs(launched.jobs, name, progress, launched.key), [parameters[it] for it in places]
-            size = group_size(len(places), batch, options)
+            counts = MapSize(len(places), group_size(len(places), batch, options)).counts()
             again = functools.partial(repeat, launched.key)
-            return AsyncCalls(jobs, launched.key, given, size, options, launched.origin, again)
+            return AsyncCalls(jobs, launched.key, given, counts, options, launched.origin, again)
 
         async def repeat(first_key: str, places: Sequence[int], key: str) -> AsyncCalls[R]:
-            mark = repeats.mark_for(len(frozen), group_size(len(places), batch, options), places)
+            mark = repeats.Mark(len(frozen), group_size(len(places), batch, options), list(places))
             work = work_for(places)._replace(mark=mark, first_key=first_key)
             return calls_of(await self._launcher.launch(work, key), places)
 
@@ -172,7 +173,7 @@ class AsyncFunction(Wrapper[P, R]):
         """Runs the failed and cancelled calls of the map with this key once more, and returns all results in order.
 
         `items` and `batch` must be those of the map. The calls run with today's function, files and packages.
-        A call that has succeeded, also in an earlier repeat, keeps its result.
+        A call that has succeeded, also in an earlier repeat, keeps its result unless retention has removed that.
         """
         calls = await self._start(arguments_of(items), key, batch, budget, None, only_finds=True)
         return await calls.repeat_failed(return_exceptions=return_exceptions)

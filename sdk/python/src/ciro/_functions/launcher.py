@@ -15,8 +15,9 @@ from typing import Any, NamedTuple
 from .._amounts import resolve_amount
 from .._ends import Ends
 from .._errors import ApiError, CiroError
-from .._jobs import AsyncJob
-from .._map import CONFLICT, LABEL_LEVEL, Mapper, groups, ids_of_map
+from .._jobs import AsyncJob, jobs_of
+from .._keyed import Keyed, MapSize, error_if_incomplete, find_map, size_of
+from .._map import CONFLICT, FORGOTTEN, LABEL_LEVEL, Mapper, groups
 from .._submission import common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
@@ -72,6 +73,9 @@ class Work(NamedTuple):
     first_key: str = ""
     is_single_call: bool = False
 
+    def size(self) -> MapSize | None:
+        return MapSize(sum(map(len, self.groups)), len(self.groups[0])) if self.groups else None
+
 
 class Launched(NamedTuple):
     jobs: list[AsyncJob]
@@ -85,6 +89,7 @@ class Launcher:
         # For the shared files. The input of a job is new each time.
         self._known = KnownUploads(transport)
         self._offered: tuple[float, Any] | None = None
+        self._takes_sizes: bool | None = None
         self._installing, self._warned = asyncio.Lock(), Warned()
         # The number of jobs that have got a random generator in each state.
         self._generators = collections.Counter[bytes]()
@@ -104,6 +109,12 @@ class Launcher:
     async def has_level(self, level: int) -> bool:
         return bool((await self._offer()).get("feature_level", 0) >= level)
 
+    async def takes_sizes(self) -> bool:
+        """Whether nodes with the level for labels know `map_size`. Those that do also answer with `all_ids`."""
+        if self._takes_sizes is None:
+            self._takes_sizes = "all_ids" in await self._transport.call("GET", "/jobs/keyed", {"key": "-"})
+        return self._takes_sizes
+
     async def launch(self, work: Work, key: str | None, *, is_new: bool = False) -> Launched:
         """With a key that is not new, the jobs may exist already."""
         before = await earlier.map_with(self._transport, key) if key and not is_new else None
@@ -117,15 +128,24 @@ class Launcher:
 
     async def find(self, work: Work, key: str) -> Launched:
         """The jobs of the map with this key, which must have the same arguments. It submits nothing."""
-        if not (ids := await ids_of_map(self._transport, key)):
+        found = await find_map(self._transport, key)
+        if not found.ids:
             raise CiroError("unknown_key", f"the cluster has no calls of this client with the key {key!r}")
-        kind = (await self._transport.call("GET", f"/jobs/{ids[0]}"))["type"]
-        settings = settings_of(work.options, kind, is_executor=False)
-        if not await differences.has_arguments(self._transport, ids, settings, work.groups):
+        size = await size_of(self._transport, found)
+        if incomplete := error_if_incomplete(found, size):
+            raise incomplete
+        if size not in (None, work.size()) or not await self._has_arguments(work, found):
             detail = f"the map with the key {key!r} differs in {differences.ARGUMENTS}"
-            raise CiroError("other_arguments", detail, "Pass all its items in their order, also those that succeeded.")
+            advice = differences.advice_on_arguments(key, bool(size), bool(work.captured.classes_by_value))
+            raise CiroError("other_arguments", detail, advice)
         own = await asyncio.to_thread(own_modules_of, work.captured, work.options)
-        return Launched([AsyncJob(self._transport, self._ends, it) for it in ids], key, self._origin_of(work, own))
+        return Launched(jobs_of(self._transport, self._ends, found), key, self._origin_of(work, own))
+
+    async def _has_arguments(self, work: Work, found: Keyed) -> bool:
+        kept = found.kept()
+        kind = (await self._transport.call("GET", f"/jobs/{kept[-1]}"))["type"] if kept else COMMAND
+        settings = settings_of(work.options, kind, is_executor=False)
+        return await differences.has_arguments(self._transport, found, settings, work.groups)
 
     def _origin_of(self, work: Work, own: OwnModules) -> Origin:
         writes = [Path(it).absolute() for it in written.names_of(work.options.get("writes", []))]
@@ -176,13 +196,14 @@ class Launcher:
         if work.budget is not None:
             await self._limit_price(fields, work, key)
         if work.mark:
-            fields["shared"].append({"name": work.mark.name(), **await self._known.upload(b"\n")})
+            fields["shared"].append({"name": work.mark.name(), **await self._known.upload(work.mark.content())})
         return await self._submit_calls(work, settings, fields, key)
 
     async def _submit_calls(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> list[AsyncJob]:
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
-        if not work.is_single_call and await self.has_level(LABEL_LEVEL):
-            mapper.label(work.pool.id if work.pool else work.first_key or key)
+        if await self.has_level(LABEL_LEVEL):
+            name = work.pool.id if work.pool else work.first_key or key
+            mapper.label(None if work.is_single_call else name, work.size() if await self.takes_sizes() else None)
         try:
             for portion in groups(differences.input_of(settings, calls) for calls in work.groups):
                 await mapper.add(portion)
@@ -192,6 +213,8 @@ class Launcher:
             await mapper.abort(error, f"repeat_failed(items, key={work.first_key!r})" if work.mark else again)
             if isinstance(error, ApiError) and error.code == CONFLICT:
                 error.hint = await self._advice_on_conflict(work, settings, fields, key)
+            if isinstance(error, ApiError) and error.code == FORGOTTEN:
+                error.hint = _advice_on_removal(work, key)
             raise
 
     async def _advice_on_conflict(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> str:
@@ -199,9 +222,9 @@ class Launcher:
             return f"Another process repeats the failed calls too. calls({work.first_key!r}) fetches all results."
         fetch = f"calls({key!r}) fetches its results."
         with contextlib.suppress(CiroError, IndexError):
-            ids = await ids_of_map(self._transport, key)
-            found = await differences.of_fields(self._transport, ids[0], fields)
-            if not await differences.has_arguments(self._transport, ids, settings, work.groups):
+            jobs = await find_map(self._transport, key)
+            found = await differences.of_fields(self._transport, jobs.kept()[0], fields)
+            if not await differences.has_arguments(self._transport, jobs, settings, work.groups):
                 return f"The map with this key differs in {', and in '.join([*found, differences.ARGUMENTS])}. {fetch}"
             repeat = f"The function's repeat_failed(items, key={key!r}) runs only its failed calls again."
             return f"The map with this key differs in {', and in '.join(found) or 'its options'}. {fetch} {repeat}"
@@ -313,6 +336,13 @@ class Launcher:
 def own_modules_of(captured: Captured, options: FunctionOptions) -> OwnModules:
     """Blocks."""
     return modules.collect(captured.modules, patterns_of(options.get("exclude", [])))
+
+
+def _advice_on_removal(work: Work, key: str) -> str:
+    if work.is_single_call:
+        return "Retention has removed the job of this call. A new key runs it again."
+    step = f"The function's repeat_failed(items, key={work.first_key or key!r})"
+    return f"Retention has removed jobs of this map. {step} runs only their calls and the failed ones again."
 
 
 def _digest_of(settings: Settings) -> bytes:

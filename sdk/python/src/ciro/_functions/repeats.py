@@ -1,17 +1,21 @@
 """Finds the maps that have repeated the failed calls of another map.
 
 A repeat is a map of its own, whose key follows from that of the map before it. So any process finds the whole chain.
-Its jobs have a mark, which is the name of a shared file: the cluster keeps that name as long as the job.
+Its jobs have a mark, which is a shared file that lists the repeated positions. The cluster may drop that file, but it
+keeps the name as long as the job, and the name has the digest of the list.
 
 Invariant: a repeat is used only for the very positions for which it was submitted.
 """
 
 import hashlib
+import json
 import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from .._map import ids_of_map
+from .._errors import ApiError, VerificationError
+from .._keyed import Keyed, find_map, key_of_repeat, repeats_of, submission_of
+from .._results import Download
 from .._transport import Transport, log
 
 MARK_PREFIX = ".ciro-repeat-"
@@ -22,55 +26,78 @@ class Mark(NamedTuple):
     total: int
     # The number of calls in each job of the repeat.
     size: int
-    # A digest of the positions that are repeated.
-    positions: str
+    # Empty if they are unknown.
+    positions: list[int]
 
     def name(self) -> str:
-        return f"{MARK_PREFIX}{self.total}-{self.size}-{self.positions}"
+        return f"{MARK_PREFIX}{self.total}-{self.size}-{_digest(str(self.positions))}"
+
+    def content(self) -> bytes:
+        return str(self.positions).encode()
 
 
 class Repeat(NamedTuple):
-    """It has no `ids` if it is still to be submitted, and no `mark` if version 0.5.0 has submitted it."""
+    """It has no ids if it is still to be submitted, and no `positions` then or if all its jobs are removed."""
 
-    key: str
-    ids: list[str]
-    mark: Mark | None
-
-
-def mark_for(total: int, size: int, failed: Sequence[int]) -> Mark:
-    return Mark(total, size, _digest(str(list(failed))))
+    jobs: Keyed
+    positions: list[int]
+    # The number of calls in each job. Version 0.5.0 has not told it.
+    size: int | None = None
 
 
-async def first_after(transport: Transport, key: str) -> Repeat:
-    """The repeat that follows the map with this key, whichever calls it has."""
-    return await _with_key(transport, _digest(f"{key} repeat"))
+async def total_of(transport: Transport, key: str) -> int | None:
+    """The number of calls of the map with this key, if one of its repeats tells it."""
+    marks = [await _mark_of(transport, repeat, []) async for repeat in repeats_of(transport, key)]
+    return next((mark.total for mark in marks if mark), None)
 
 
-async def after(transport: Transport, key: str, failed: list[int]) -> Repeat:
-    """The repeat of the calls at these positions that follows the map with this key."""
-    first = await first_after(transport, key)
-    if first.mark and first.mark.positions == _digest(str(failed)):
-        return first
-    # Version 0.5.0 has used only this key.
-    by_positions = await _with_key(transport, _digest(f"{key} {failed}"))
-    if not first.ids and not by_positions.ids:
-        return first
-    if not by_positions.ids:
-        log.warning(
-            "an earlier repeat is not used, because other calls had failed then, for example before a job was retried. "
-            "calls(%r) fetches its results",
-            first.key,
-        )
-    return by_positions
+async def exists_after(transport: Transport, key: str) -> bool:
+    return bool((await find_map(transport, key_of_repeat(key))).ids)
 
 
-async def _with_key(transport: Transport, key: str) -> Repeat:
-    ids = await ids_of_map(transport, key)
-    shared = (await transport.call("GET", f"/jobs/{ids[0]}")).get("shared") if ids else None
-    for item in shared or []:
+async def after(transport: Transport, key: str, total: int, likely: Sequence[list[int]]) -> Repeat:
+    """The repeat that follows the map with this key.
+
+    `likely` are the positions that it may have, and the first of them are those that fail now.
+    """
+    first = await find_map(transport, key_of_repeat(key))
+    mark = await _mark_of(transport, first, likely)
+    if mark and mark.positions and mark.total == total:
+        return Repeat(first, mark.positions, mark.size)
+    for positions in likely:
+        if (found := await find_map(transport, _key_by_positions(key, positions))).ids:
+            own = await _mark_of(transport, found, [positions])
+            return Repeat(found, positions if found.kept() else [], own.size if own else None)
+    if not first.kept():
+        return Repeat(first, [])
+    log.warning(
+        "an earlier repeat is not used, because other calls had failed then, and the cluster no longer tells which. "
+        "calls(%r) fetches its results",
+        first.key,
+    )
+    return Repeat(Keyed(_key_by_positions(key, likely[0]), [], set()), [])
+
+
+def _key_by_positions(key: str, positions: list[int]) -> str:
+    """Version 0.5.0 has used only this key."""
+    return _digest(f"{key} {positions}")
+
+
+async def _mark_of(transport: Transport, repeat: Keyed, likely: Sequence[list[int]]) -> Mark | None:
+    kept = repeat.kept()
+    for item in (await submission_of(transport, kept[-1])).get("shared", []) if kept else []:
         if found := re.fullmatch(rf"{re.escape(MARK_PREFIX)}(\d+)-(\d+)-(\w+)", item["name"]):
-            return Repeat(key, ids, Mark(int(found[1]), int(found[2]), found[3]))
-    return Repeat(key, ids, None)
+            known = next((it for it in likely if _digest(str(it)) == found[3]), None)
+            positions = known or await _download_positions(transport, found[3], item["size"])
+            return Mark(int(found[1]), int(found[2]), positions)
+    return None
+
+
+async def _download_positions(transport: Transport, sha256: str, size: int) -> list[int]:
+    try:
+        return list(json.loads(await Download(transport, f"/files/{sha256}", sha256, size).read()))
+    except (ApiError, VerificationError):
+        return []
 
 
 def _digest(text: str) -> str:

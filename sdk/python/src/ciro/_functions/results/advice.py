@@ -11,6 +11,7 @@ MODELS = (
 _BY_CODE = {
     "timeout": "timeout_secs counts for all calls of a job together: raise it, or lower batch.",
     "cancelled": "The same key gives the same jobs. The map's repeat_failed() runs these calls again.",
+    "job_removed": "The function's repeat_failed(items, key=…) runs these calls again, and keeps the other results.",
     "out_of_memory": 'Reserve more memory, such as resources={"ram_mb": 4096}.',
 }
 # These also count in the exceptions that have caused the last one.

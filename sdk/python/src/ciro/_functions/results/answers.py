@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from ..._errors import VerificationError
+from ..._errors import RemoteError, VerificationError
 from . import notes, remote_errors, written
 from .decoding import Decoder
 from .origin import Origin
@@ -44,9 +44,8 @@ def read(
                 it["value"] if "value" in it else remote_errors.rebuild(job_id, origin, *it["error"]) for it in results
             ]
             if origin and ".ciro-files" in tar.getnames():
-                _take_files(
-                    origin, **json.loads(_text(tar, ".ciro-files", job_id, max_bytes), object_hook=decoder.decode)
-                )
+                files = json.loads(_text(tar, ".ciro-files", job_id, max_bytes), object_hook=decoder.decode)
+                _take_files(_for_outcomes(origin, outcomes), **files)
         return outcomes
     except (VerificationError, ImportError):
         raise
@@ -69,12 +68,22 @@ def _text(tar: tarfile.TarFile, name: str, job_id: str, max_bytes: int) -> bytes
     return text
 
 
+def _for_outcomes(origin: Origin, outcomes: list[Any]) -> Origin:
+    """A repeat repairs no file of a job whose calls have all succeeded."""
+    is_whole = not any(isinstance(it, RemoteError) for it in outcomes)
+    return origin._replace(taking=written.Taking.ALL) if is_whole and origin.taking is written.Taking.NEW else origin
+
+
 def _take_files(origin: Origin, copies: list[Any], appended: Sequence[str] = (), **others: Any) -> None:
     """`copies` are those of the directories that the function may write. `appended` are files that it has continued."""
     notes.warn(origin, others)
     for copy, directory in zip(copies, origin.writes, strict=True):
         if not isinstance(copy, Path) or not copy.is_dir():
             raise ValueError(f"it has no copy of {directory}")
-        for path in written.move(copy, directory, appended):
+        moved = written.move(copy, directory, appended, origin.taking)
+        for path in moved.kept:
+            text = f"{printable(str(path))} is not replaced by the file of a job whose failed calls were repeated"
+            origin.warned.once("repaired", f"{text}, and neither are others: delete a file to get that job's version")
+        for path in moved.renamed:
             text = f"the function has appended to a file that exists here, and its part is in {printable(str(path))}"
             origin.warned.once("appended", f"{text}: let each call write its own file")

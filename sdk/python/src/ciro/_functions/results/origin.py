@@ -8,6 +8,7 @@ from typing import NamedTuple
 from ..capture.captured import Captured
 from ..capture.modules import OwnModules
 from ..warned import Warned
+from .written import Taking
 
 
 class Origin(NamedTuple):
@@ -18,6 +19,7 @@ class Origin(NamedTuple):
     writes: Sequence[Path] = ()
     # The names in `files` and `shared`.
     sent_names: Collection[str] = ()
+    taking: Taking = Taking.ALL
 
     def is_own(self, kind: type) -> bool:
         return kind in self.captured.classes_by_value or self.modules.has(kind.__module__)

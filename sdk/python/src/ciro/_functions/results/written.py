@@ -3,14 +3,32 @@
 Invariant: a worker writes only below those directories, and not through a link inside them.
 """
 
+import enum
 import filecmp
 import os
 import shutil
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path, PurePath
+from typing import NamedTuple
 
 from ..._uploads import digest_of
+
+
+class Taking(enum.Enum):
+    """Which files of a job are written."""
+
+    ALL = enum.auto()
+    # The job's failed calls were repeated, so a file that exists here may be the repaired one.
+    NEW = enum.auto()
+    NONE = enum.auto()
+
+
+class Moved(NamedTuple):
+    # The new names of files that the function has only appended to.
+    renamed: list[Path]
+    # The files that stay, although the job has another content for them.
+    kept: list[Path]
 
 
 def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
@@ -20,12 +38,18 @@ def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
     return [path.as_posix() for path in paths]
 
 
-def move(copy: Path, to: Path, appended: Sequence[str]) -> list[Path]:
+def move(copy: Path, to: Path, appended: Sequence[str], taking: Taking) -> Moved:
     """`copy` is a temporary directory that the decoder has made.
 
-    A file that the function has only appended to replaces no other. It gets a new name, and those names are returned.
+    A file that the function has only appended to replaces no other. It gets a new name.
     """
-    renamed: list[Path] = []
+    moved = Moved([], []) if taking is Taking.NONE else _move_files(copy, to, appended, taking)
+    shutil.rmtree(copy.parent)
+    return moved
+
+
+def _move_files(copy: Path, to: Path, appended: Sequence[str], taking: Taking) -> Moved:
+    moved = Moved([], [])
     to.mkdir(parents=True, exist_ok=True)
     for path in sorted(copy.rglob("*")):
         target = to / path.relative_to(copy)
@@ -35,11 +59,17 @@ def move(copy: Path, to: Path, appended: Sequence[str]) -> list[Path]:
             target.mkdir(exist_ok=True)
             continue
         is_part = target.as_posix().endswith(tuple(f"/{name}" for name in appended))
-        if is_part and target.is_file() and not filecmp.cmp(path, target, shallow=False):
+        if is_part and _differs(path, target):
             with path.open("rb") as file:
-                renamed.append(target := target.with_name(f"{target.name}.{digest_of(file)[0][:8]}"))
+                moved.renamed.append(target := target.with_name(f"{target.name}.{digest_of(file)[0][:8]}"))
+        elif taking is Taking.NEW and _differs(path, target):
+            moved.kept.append(target)
+            continue
         # Two jobs may write one file, and nobody must find it half written.
         with tempfile.TemporaryDirectory(prefix=".ciro-", dir=target.parent) as beside:
             Path(shutil.move(path, beside)).replace(target)
-    shutil.rmtree(copy.parent)
-    return renamed
+    return moved
+
+
+def _differs(path: Path, target: Path) -> bool:
+    return target.is_file() and not filecmp.cmp(path, target, shallow=False)
