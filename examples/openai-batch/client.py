@@ -16,6 +16,7 @@ import ciro
 
 URLS = ("/v1/chat/completions", "/v1/completions", "/v1/embeddings", "/v1/responses")
 SUBMITTED_AT_ONCE = 16
+EXPLAIN_AFTER_SECS = 5
 
 
 class Request(NamedTuple):
@@ -67,7 +68,8 @@ def parse(number: int, line: bytes) -> Request:
         raise ValueError("it needs a body with the name of a model")
     if body.get("stream"):
         raise ValueError('a batch has no streams: remove "stream"')
-    return Request(number, custom_id, url, body["model"], json.dumps(body, allow_nan=False))
+    # Only the top level is sorted, because the order inside a schema can change a model's answer.
+    return Request(number, custom_id, url, body["model"], json.dumps(dict(sorted(body.items())), allow_nan=False))
 
 
 def check_against(earlier: dict[str | int, Request], request: Request) -> None:
@@ -101,7 +103,23 @@ def job_with_key(client: ciro.Client, request: Request, key: str) -> ciro.Job | 
         if error.code != "unknown_key":
             raise
         return client.map("model", [request.body], model=request.model, model_path=request.url, key=key)[0]
-    return None if job.info()["state"] in ("failed", "cancelled") else job
+    try:
+        return job if job.wait(timeout=0) == "completed" else None
+    except TimeoutError:
+        return job
+
+
+def wait_for(request: Request, job: ciro.Job, told: set[str]) -> None:
+    """Says why a job waits for a worker. `told` has the reasons that were said before."""
+    while True:
+        try:
+            job.wait(timeout=EXPLAIN_AFTER_SECS)
+            return
+        except TimeoutError:
+            why = job.explain()
+        if why["state"] == "pending" and why["reason"] not in told:
+            told.add(why["reason"])
+            print(f"line {request.line} waits for the model {request.model}: {why['detail']}", file=sys.stderr)
 
 
 def answer_to(request: Request, job: ciro.Job) -> dict[str, Any]:
@@ -117,8 +135,16 @@ def main(path: Path) -> None:
     requests = read(path)
     with ciro.Client() as client, ThreadPoolExecutor(SUBMITTED_AT_ONCE) as pool:
         jobs = list(pool.map(lambda request: job_for(client, request), requests))
+        told, failed = set[str](), list[int]()
         for request, job in zip(requests, jobs, strict=True):
-            print(json.dumps(answer_to(request, job)))
+            wait_for(request, job, told)
+            answer = answer_to(request, job)
+            print(json.dumps(answer))
+            if answer["error"]:
+                failed.append(request.line)
+    if failed:
+        summary = f"{len(failed)} of {len(requests)} requests have failed, the first in line {failed[0]}"
+        print(f'{summary}. Their answers have an "error". The same command repeats them.', file=sys.stderr)
 
 
 if __name__ == "__main__":

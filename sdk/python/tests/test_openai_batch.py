@@ -35,11 +35,14 @@ def line(custom_id, text, url="/v1/chat/completions", **more):
     return json.dumps({"custom_id": custom_id, "method": "POST", "url": url, "body": body}, ensure_ascii=False)
 
 
-def run(devnet, lines, encoding="utf-8"):
+def command_for(devnet, lines, encoding="utf-8"):
     Path("requests.jsonl").write_text("\r\n".join(lines), encoding)
     command = [sys.executable, ROOT / "examples/openai-batch/client.py", "requests.jsonl"]
-    env = {**os.environ, "CIRO_NODE": devnet.urls()[0]}
-    return subprocess.run(command, env=env, capture_output=True, text=True, timeout=300)
+    return {"args": command, "env": {**os.environ, "CIRO_NODE": devnet.urls()[0]}, "text": True}
+
+
+def run(*arguments):
+    return subprocess.run(**command_for(*arguments), capture_output=True, timeout=300)
 
 
 def answers(*arguments):
@@ -88,6 +91,29 @@ def test_another_run_repeats_only_the_lines_that_have_changed_or_failed(devnet, 
     assert [text_of(it) for it in second.values() if it["response"]] == ["new", "changed", "café", "café"]
     assert {it["messages"][0]["content"] for it in server.bodies} == {"new", "changed", "!400"}
     assert answers(devnet, kept[:1], "utf-16") == {"a": first["a"]}
+
+
+def test_only_the_order_of_keys_inside_the_body_changes_a_line(devnet):
+    def id_with(**more):
+        return answers(devnet, [line("ordered", "x", **more)])["ordered"]["id"]
+
+    first = id_with(seed=1, metadata={"a": "1", "b": "2"})
+    assert id_with(metadata={"a": "1", "b": "2"}, seed=1) == first
+    assert id_with(seed=1, metadata={"b": "2", "a": "1"}) != first
+
+
+def test_failed_lines_are_counted_on_standard_error(devnet):
+    done = run(devnet, [line("fine", "x"), line("wrong", "!400")])
+    assert done.returncode == 0 and "1 of 2 requests have failed, the first in line 2" in done.stderr
+    assert run(devnet, [line("fine", "x")]).stderr == ""
+
+
+def test_a_model_that_no_worker_has_is_named(devnet):
+    with subprocess.Popen(**command_for(devnet, [line("a", "x", model="tinny")]), stderr=subprocess.PIPE) as process:
+        try:
+            assert process.stderr.readline().startswith("line 1 waits for the model tinny: ")
+        finally:
+            process.kill()
 
 
 def test_a_line_whose_job_was_removed_is_answered_again(server, tmp_path):
