@@ -67,6 +67,7 @@ test("a wallet on the right chain deposits exactly the amount, gives notice and 
   await page.getByLabel("Amount").fill("10 STRK");
   await press(page, "Deposit");
   await sees(page, "This browser has no Starknet wallet");
+  await sees(page, "MetaMask does not work here");
 
   const wallet = { account, chain: "0x534e5f4d41494e", signed: [] };
   await installWallet(page, wallet);

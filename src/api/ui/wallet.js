@@ -29,6 +29,9 @@ import {
 /** @typedef {Api["BalanceVault"]} Vault */
 
 const MOST = 2n ** 128n - 1n;
+const NO_WALLET =
+  "This browser has no Starknet wallet that this page can use. MetaMask does not work here. " +
+  "Install Ready or Braavos, or use `balance deposit`.";
 
 /** @param {string | bigint} number */
 const hex = (number) => `0x${BigInt(number).toString(16)}`;
@@ -36,7 +39,10 @@ const hex = (number) => `0x${BigInt(number).toString(16)}`;
 /** @param {string} detail */
 const refusal = (detail) => new Refusal({ detail });
 
-/** Extensions announce themselves in variables such as `starknet_braavos`. */
+/**
+ * Extensions announce themselves in variables such as `starknet_braavos`. MetaMask does not: get-starknet loads an
+ * adapter for it from another server, and this page runs only the node's scripts.
+ */
 function wallets() {
   const names = Object.getOwnPropertyNames(window).filter((name) => name.startsWith("starknet"));
   const found = /** @type {Wallet[]} */ (names.map((name) => Reflect.get(window, name)));
@@ -167,7 +173,7 @@ export function walletPage({ query }) {
     const chosen = () => wallets().find(({ id }) => id === query.wallet) ?? wallets()[0];
     const sign = async (/** @type {Call[]} */ calls, /** @type {string | undefined} */ from = undefined) => {
       const wallet = chosen();
-      if (!wallet) throw refusal("This browser has no Starknet wallet. Install one, or use `balance deposit`.");
+      if (!wallet) throw refusal(NO_WALLET);
       sent = await send(wallet, vault, calls, from);
     };
     const choice = (/** @type {Wallet} */ it) =>
