@@ -6,6 +6,7 @@ import gzip
 import hashlib
 import os
 import pickle
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -188,4 +189,6 @@ def test_a_script_that_forks_and_closes_nothing_ends_quietly(devnet):
     """
     env = {**os.environ, "CIRO_NODE": ",".join(devnet.urls())}
     done = subprocess.run([sys.executable, "-W", "ignore", "-c", script], env=env, capture_output=True, timeout=120)
-    assert (done.returncode, done.stdout, done.stderr) == (0, b"forked child\n", b"")
+    # A loop that ends early names its jobs if some of them still run.
+    others = re.sub(rb"100 jobs were submitted.*\n  fetch: .*\n  cancel: .*\n", b"", done.stderr)
+    assert (done.returncode, done.stdout, others) == (0, b"forked child\n", b"")
