@@ -124,6 +124,19 @@ def test_a_stage_is_not_read_until_it_follows_the_update_of_the_one_before(cli, 
     assert "belong to former members of the batch: a\n" in cli(*save).stderr
 
 
+def test_a_stage_that_only_waits_for_another_is_outdated_whenever_an_update_would_run_it(cli, tmp_path):
+    first, second = f"{tmp_path.name}-1", f"{tmp_path.name}-2"
+    update = ["job", "submit", "--type", "cat", "--update", "--wait"]
+    write({"in/a": "a", "later/b": "b"})
+    cli(*update, "in", "--tag", first)
+    cli(*update, "later", "--tag", second, "--after", first)
+    assert "0 of 1 input will run" in cli(*update, "later", "--tag", second, "--after", first).stderr
+    write({"in/c": "c"})
+    cli(*update, "in", "--tag", first)
+    assert "outdated" in cli("job", "wait", "--tag", second, code=4).stderr
+    assert "1 of 1 input will run" in cli(*update, "later", "--tag", second, "--after", first).stderr
+
+
 def test_an_interrupted_update_is_finished_by_the_same_command(cli, devnet, tmp_path):
     tag = tmp_path.name
     submit = ["job", "submit", "--type", "nobody_has_this", "in", "--tag", tag, "--update"]

@@ -91,8 +91,7 @@ impl Args {
         if self.allow_failed_parents {
             spec.insert("allow_failed_parents".to_owned(), true.into());
         }
-        // These parents give no outputs, so their changes do not outdate the job.
-        for (id, _) in resolve(&self.after, &mut Map::new(), client).await? {
+        for (id, _) in resolve(&self.after, spec, client).await? {
             super::append(spec, "after", json!(id))?;
         }
         for (name, id) in &self.output_of {
