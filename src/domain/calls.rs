@@ -11,6 +11,13 @@ use crate::{Job, JobSpec};
 /// The shared file that a job with calls has.
 pub const FUNCTION_FILE: &str = ".ciro-function";
 
+/// Tells a reader of a map which calls belong to jobs that have failed, are removed, or were never submitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MapSize {
+    pub calls: u32,
+    pub per_job: u32,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Raised {
     pub attempt: u32,

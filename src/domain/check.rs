@@ -177,14 +177,14 @@ impl JobSpec {
 
     /// The job that checks a result of this one. `of.claimed` is dropped unless it is a judge.
     pub(super) fn for_check(&self, of: CheckOf) -> Self {
-        use JobExtension::{Check, Checking, DeliversUnchecked, ExitIsFinal, Map, Stages, TrustedRuns};
+        use JobExtension::{Check, Checking, DeliversUnchecked, ExitIsFinal, Stages, TrustedRuns};
         let judge = self.check().and_then(|check| check.judge.as_ref());
         let mut spec =
             Self { tags: vec![], callback_url: None, deadline: None, price_escalation: None, ..self.clone() };
         spec.retry.max_attempts = spec.retry.max_attempts.max(Retry::default().max_attempts);
         // The name stays, because the program can read it.
         spec.remove_extensions(|extension| matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedRuns(_)));
-        spec.remove_extensions(|extension| matches!(extension, DeliversUnchecked | Map(_) | Stages(_)));
+        spec.remove_extensions(|extension| matches!(extension, DeliversUnchecked | Stages(_)) || extension.is_of_map());
         // What `apply` has noted of the job's runs is not about those of the check. The rules of released levels stay.
         spec.remove_extensions(|extension| extension.origin() == Origin::Apply && extension.level() > MARKET);
         spec.set_extension(JobExtension::CheckOf(CheckOf { claimed: judge.and(of.claimed), ..of }.into()));

@@ -24,7 +24,7 @@ use super::resources::Resources;
 use super::trust::WorkerChoice;
 use crate::access::ClientId;
 use crate::batches::Stage;
-use crate::calls::Raised;
+use crate::calls::{MapSize, Raised};
 use crate::chain::Felt;
 use crate::checkpoints::Saving;
 use crate::checkpoints::history::Notes;
@@ -159,6 +159,7 @@ pub enum JobExtension {
     /// See [`super::calls`].
     Map(Box<str>),
     Raised(Box<[Raised]>),
+    MapSize(MapSize),
 }
 
 /// Who adds an extension to a job.
@@ -230,6 +231,7 @@ impl JobExtension {
             Self::Stages(_) => ("stages", PEOPLE, Client),
             Self::Map(_) => ("map", PEOPLE, Client),
             Self::Raised(_) => ("map", PEOPLE, Apply),
+            Self::MapSize(_) => ("map_size", PEOPLE, Client),
         }
     }
 
@@ -243,7 +245,11 @@ impl JobExtension {
 
     /// Whether two submissions that differ in it are different jobs. Labels do not count.
     pub fn is_in_fingerprint(&self) -> bool {
-        self.origin() == Origin::Client && !matches!(self, Self::Name(_) | Self::Map(_) | Self::Stages(_))
+        self.origin() == Origin::Client && !matches!(self, Self::Name(_) | Self::Stages(_)) && !self.is_of_map()
+    }
+
+    pub fn is_of_map(&self) -> bool {
+        matches!(self, Self::Map(_) | Self::MapSize(_))
     }
 
     /// Bytes of the client's data in it. They count towards the backlog's size, and stay out of the history.
@@ -273,7 +279,7 @@ impl JobExtension {
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) | Self::ContextAbove(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
-            Self::KeepWarmSecs(_) | Self::Raised(_) => 0,
+            Self::KeepWarmSecs(_) | Self::Raised(_) | Self::MapSize(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }

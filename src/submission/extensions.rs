@@ -27,6 +27,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let factor = submission.max_price_factor.map(price_factor);
     let name = submission.name.as_deref().map(|name| label("name", name).map(JobExtension::Name));
     let map = submission.map.as_deref().map(|map| label("map", map).map(JobExtension::Map));
+    let size = submission.map_size.as_ref().map(|size| size.checked().map(JobExtension::MapSize));
     let stages = submission.stages.as_deref().filter(|all| !all.is_empty());
     let stages = stages.map(|all| super::stages::checked(all).map(JobExtension::Stages));
     let warm = submission.keep_warm_secs.map(|secs| {
@@ -35,7 +36,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     });
 
     let simple =
-        [name, grace, attachments, env, secrets, metered, exit, factor, warm, map, stages].into_iter().flatten();
+        [name, grace, attachments, env, secrets, metered, exit, factor, warm, map, size, stages].into_iter().flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
     let others = others.chain(files::shared_uris(submission)?);

@@ -18,6 +18,7 @@ mod fingerprint;
 mod input;
 pub mod json_format;
 mod labels;
+mod map_size;
 mod model;
 mod of_spec;
 mod parents;
@@ -216,6 +217,7 @@ pub struct Submission {
     /// A label for all jobs of one map, such as its key. Like `name`, it is not compared. Needs feature level 7.
     #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$")]
     pub map: Option<String>,
+    pub map_size: Option<map_size::MapSizeDto>,
     /// The batches from which the parents were taken, and their own `stages`. Not compared. Needs feature level 7.
     #[schema(max_items = 64)]
     pub stages: Option<Vec<stages::StageDto>>,

@@ -128,6 +128,7 @@ impl Submission {
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::SaveGraceSecs(secs) => self.save_grace_secs = int(*secs),
             E::KeepWarmSecs(secs) => self.keep_warm_secs = int(*secs),
+            E::MapSize(size) => self.map_size = Some(crate::map_size::MapSizeDto::of(*size)),
             E::Map(key) => self.map = Some(key.to_string()),
             E::Stages(all) => self.stages = Some(all.iter().map(super::stages::StageDto::of).collect()),
             E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) | E::Raised(_) => {}

@@ -72,6 +72,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         input_of: job.input_of,
         allow_failed_parents: job.allow_failed_parents,
         map: None,
+        map_size: None,
         stages: None,
     };
     (submission, job.payload.map(Vec::from))

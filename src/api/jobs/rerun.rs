@@ -87,7 +87,7 @@ fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit,
 
 fn spec_for_others(job: &Job, tag: &str) -> JobSpec {
     let mut spec = JobSpec { deadline: None, tags: vec![tag.to_owned()], ..job.spec.as_submitted() };
-    spec.remove_extensions(|extension| matches!(extension, JobExtension::Map(_)));
+    spec.remove_extensions(JobExtension::is_of_map);
     let mut choice = spec.workers().cloned().unwrap_or_default();
     // The result also rests on the checkpoints that were paid for.
     choice.except.extend(job.bill().iter().flat_map(|bill| &bill.lines).map(|line| line.run.award.worker));

@@ -133,7 +133,7 @@ export function otherFields(values) {
 }
 
 /** The fields of an earlier submission that the form leaves out. `earlierInput` names the input. */
-const NOT_COPIED = ["input", "input_of", "deadline", "map"];
+const NOT_COPIED = ["input", "input_of", "deadline", "map", "map_size"];
 
 /** @type {(text: string) => boolean} */
 const fitsLine = (text) => !!text.trim() && !/[\r\n]/.test(text);

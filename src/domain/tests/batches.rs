@@ -7,7 +7,7 @@ use crate::access::ClientId;
 use crate::apply::Position;
 use crate::archive::Retain;
 use crate::batches::{BatchCommand, BatchKey, Entry, LIST_BYTES, Outdated, Stage, digest_of};
-use crate::calls::Raised;
+use crate::calls::{MapSize, Raised};
 use crate::command::Reply;
 use crate::dependencies::OutputsOf;
 use crate::extension::JobExtension;
@@ -98,7 +98,8 @@ pub(super) fn samples() -> Vec<Command> {
     let stages = [Stage { tag: "first".into(), revision: 3, members: Digest::of(b"members") }];
     let former = [Entry { job: Entry::FORMER, name: "gone".into() }];
     let set = BatchCommand::parts(&key("second"), &former, &entries(&[201]), &stages).into_iter().map(batch);
-    let labels = vec![JobExtension::Stages(stages.clone().into()), JobExtension::Map("key".into())];
+    let size = JobExtension::MapSize(MapSize { calls: 9, per_job: 2 });
+    let labels = vec![JobExtension::Stages(stages.clone().into()), JobExtension::Map("key".into()), size];
     let others = [open(BatchKey { client: Some(ClientId::of("alice")), ..key("first") }, 49), raised(201, 1, 2)];
     [tagged(201, &["second"], labels)].into_iter().chain(set).chain(others).collect()
 }

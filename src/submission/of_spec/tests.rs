@@ -128,6 +128,7 @@ fn work_options(random: &mut Random) -> Value {
         "resume_from": {"sha256": random.digest(), "size": random.value(0..999)},
         "keep_warm_secs": random.value(1..999),
         "map": random.value("[a-zé /]{1,20}"),
+        "map_size": {"calls": random.value(1..999), "per_job": random.value(1..9)},
         "stages": [{"tag": "a, b", "revision": random.value(0..999), "members": random.digest()}],
         "model": "llama3:8b",
         "model_limits": {"input_tokens": random.value(0..999), "output_tokens": 7, "queue_secs": random.value(1..99)},

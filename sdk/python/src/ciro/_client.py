@@ -160,7 +160,7 @@ class AsyncClient:
         # Nodes of the first releases do not tell their level.
         with contextlib.suppress(ApiError):
             if await self._launcher.has_level(LABEL_LEVEL):
-                mapper.label(mapper.key, size if await self._launcher.takes_sizes() else None)
+                mapper.label(mapper.key, size)
         return mapper
 
     async def _submit(self, type: str, input: Input, key: str, options: JobOptions) -> AsyncJob:

@@ -89,7 +89,6 @@ class Launcher:
         # For the shared files. The input of a job is new each time.
         self._known = KnownUploads(transport)
         self._offered: tuple[float, Any] | None = None
-        self._takes_sizes: bool | None = None
         self._installing, self._warned = asyncio.Lock(), Warned()
         # The number of jobs that have got a random generator in each state.
         self._generators = collections.Counter[bytes]()
@@ -108,12 +107,6 @@ class Launcher:
 
     async def has_level(self, level: int) -> bool:
         return bool((await self._offer()).get("feature_level", 0) >= level)
-
-    async def takes_sizes(self) -> bool:
-        """Whether nodes with the level for labels know `map_size`. Those that do also answer with `all_ids`."""
-        if self._takes_sizes is None:
-            self._takes_sizes = "all_ids" in await self._transport.call("GET", "/jobs/keyed", {"key": "-"})
-        return self._takes_sizes
 
     async def launch(self, work: Work, key: str | None, *, is_new: bool = False) -> Launched:
         """With a key that is not new, the jobs may exist already."""
@@ -203,7 +196,7 @@ class Launcher:
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
         if await self.has_level(LABEL_LEVEL):
             name = work.pool.id if work.pool else work.first_key or key
-            mapper.label(None if work.is_single_call else name, work.size() if await self.takes_sizes() else None)
+            mapper.label(None if work.is_single_call else name, work.size())
         try:
             for portion in groups(differences.input_of(settings, calls) for calls in work.groups):
                 await mapper.add(portion)
