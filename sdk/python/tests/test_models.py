@@ -170,6 +170,16 @@ def test_a_request_that_can_never_be_paid_is_refused_at_once_with_its_remedy(dev
         assert chat(client, "hello", max_tokens=10).choices
 
 
+def test_the_url_of_a_video_is_refused_before_it_runs_if_tokens_are_paid(devnet, client, server):
+    server.usage = {"prompt_tokens": 30_000, "completion_tokens": 1}
+    video = [{"type": "video_url", "video_url": {"url": "http://127.0.0.1/clip.mp4"}}]
+    with worker(devnet, server.url, f"{PRICES}\nallow_private_urls = true"):
+        until_ready(client, MODEL)
+        with pytest.raises(openai.BadRequestError, match="video_url, which uses tokens that the bill does not count"):
+            chat(client, video)
+    assert not server.bodies
+
+
 def test_a_metered_request_pays_the_prices_for_tokens(devnet, client, ciro, cli, server):
     with worker(devnet, server.url, PRICES, "[price]\nper_cpu_hour = 1\ncharge_time_used = true"):
         until_ready(client, MODEL)

@@ -1,5 +1,7 @@
 //! What a request to a model asks for: how many tokens at most, and which URLs its server would download.
 
+use std::collections::BTreeSet;
+
 use ciro_domain::models::ModelPath;
 use ciro_domain::tokens::{IMAGE_TOKENS, OUTPUT_TOKENS, TEMPLATE_TOKENS, Tokens};
 
@@ -33,6 +35,8 @@ pub struct Demand {
     pub urls: Vec<String>,
     /// A key that refers to something which the server has stored.
     pub stored_state: Option<&'static str>,
+    /// The fields below the top level that a worker may refuse. Any URL of a video or a sound is `video_url` or `audio_url`.
+    pub nested_fields: BTreeSet<&'static str>,
     /// Without the bytes of images.
     bytes: usize,
     images: u32,
@@ -63,6 +67,7 @@ impl Demand {
     }
 
     fn note(&mut self, keys: &[String], value: Value<'_>) {
+        self.nested_fields.extend(nested_field(keys).filter(|_| !matches!(value, Value::Null | Value::Text(""))));
         match (keys, value) {
             (_, Value::Null | Value::Flag(false)) => {}
             ([key], value) => self.note_field(key, value),
@@ -110,10 +115,30 @@ impl Demand {
         }
         let is_url = (key.ends_with("url") || key.ends_with("data")) && text.contains(':');
         let is_path = is_medium(keys) && !text.is_empty() && !is_bare_base64(text);
-        if (is_url || is_path) && !is_inline && self.urls.len() <= URLS_MAX {
-            self.urls.push(text.to_owned());
+        if (is_url || is_path) && !is_inline {
+            self.nested_fields.extend(timed_medium(keys));
+            self.urls.extend((self.urls.len() <= URLS_MAX).then(|| text.to_owned()));
         }
     }
+}
+
+fn is_in_part(keys: &[String]) -> bool {
+    let is_prompt = |first: &String| ["messages", "input", "prompt"].iter().any(|it| first.eq_ignore_ascii_case(it));
+    keys.len() > 1 && is_prompt(&keys[0]) && !keys.iter().any(|key| OWN_KEYS.contains(&key.as_str()))
+}
+
+fn nested_field(keys: &[String]) -> Option<&'static str> {
+    let (first, key) = json::ends(keys);
+    if keys.len() == 2 && first.eq_ignore_ascii_case("chat_template_kwargs") {
+        return Some("chat_template").filter(|name| key.eq_ignore_ascii_case(name));
+    }
+    Some("max_dynamic_patch").filter(|name| key.eq_ignore_ascii_case(name) && is_in_part(keys))
+}
+
+/// The tokens of a video or a sound depend on its duration, which its URL does not tell.
+fn timed_medium(keys: &[String]) -> Option<&'static str> {
+    let is_below = |word: &str| is_in_part(keys) && keys.iter().any(|key| key.to_ascii_lowercase().contains(word));
+    [("video", "video_url"), ("audio", "audio_url")].into_iter().find(|(word, _)| is_below(word)).map(|(_, name)| name)
 }
 
 fn is_medium(keys: &[String]) -> bool {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use ciro_base::model::request::Demand;
 use serde::Deserialize;
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -105,7 +106,8 @@ const TABLE: [Row; 11] = [
         reason: "uses tokens that the bill does not count",
         action: Action::Refuse,
         is_about_bills: true,
-        names: "audio mm_processor_kwargs media_io_kwargs images_config video_config max_dynamic_patch",
+        names: "audio mm_processor_kwargs media_io_kwargs images_config video_config max_dynamic_patch video_url \
+                audio_url",
     },
 ];
 
@@ -138,6 +140,13 @@ impl Screen<'_> {
         }
         fields.retain(|name, _| !unwanted.contains(name));
         Ok(self.apply_to_tools(fields)? || !unwanted.is_empty())
+    }
+
+    /// # Errors
+    ///
+    /// The reason for which a request with these fields inside others is refused.
+    pub fn check_nested(&self, demand: &Demand) -> Result<(), String> {
+        demand.nested_fields.iter().try_for_each(|name| self.keeps(name, RawValue::TRUE).map(drop))
     }
 
     fn apply_to_tools(&self, fields: &mut Fields) -> Result<bool, String> {
@@ -195,6 +204,7 @@ mod tests {
     fn sent(screen: &Screen<'_>, body: &str) -> Result<String, String> {
         let mut fields: Fields = serde_json::from_str(body).unwrap();
         screen.apply(&mut fields)?;
+        screen.check_nested(&Demand::of(body.as_bytes()).unwrap())?;
         Ok(serde_json::to_string(&fields).unwrap())
     }
 
@@ -232,6 +242,48 @@ mod tests {
         let body = r#"{"include_reasoning":false}"#;
         assert_eq!(sent(&PAID, body).unwrap(), "{}");
         assert_eq!(sent(&Screen { is_paid_by_tokens: false, ..PAID }, body).unwrap(), body);
+    }
+
+    fn with_part(part: &str) -> String {
+        format!(r#"{{"messages":[{{"content":[{part}]}}]}}"#)
+    }
+
+    #[test]
+    fn a_part_whose_tokens_have_no_bound_is_refused_if_tokens_are_paid() {
+        for (part, name) in [
+            (r#"{"video_url":{"url":"https://a.example/v"}}"#, "video_url"),
+            (r#"{"Video":["https://a.example/v"]}"#, "video_url"),
+            (r#"{"input_video":{"data":"https://a.example/v"}}"#, "video_url"),
+            (r#"{"audio_url":"https://a.example/a"}"#, "audio_url"),
+            (r#"{"input_audio":{"data":"https://a.example/a"}}"#, "audio_url"),
+            (r#"{"image_url":{"url":"data:,","max_dynamic_patch":128}}"#, "max_dynamic_patch"),
+        ] {
+            let body = with_part(part);
+            assert!(sent(&PAID, &body).unwrap_err().contains(name), "{part}");
+            assert_eq!(sent(&Screen { is_paid_by_tokens: false, ..PAID }, &body).unwrap(), body);
+            assert_eq!(sent(&Screen { allowed: &[name.to_owned()], ..PAID }, &body).unwrap(), body);
+        }
+    }
+
+    #[test]
+    fn a_template_is_refused_among_the_arguments_of_the_template() {
+        let body = r#"{"chat_template_kwargs":{"chat\u005ftemplate":"{{ 1 }}"}}"#;
+        assert!(sent(&Screen { is_paid_by_tokens: false, ..PAID }, body).unwrap_err().contains("chat_template, which"));
+    }
+
+    #[test]
+    fn images_inline_media_tool_calls_and_schemas_pass_with_any_names_in_them() {
+        let own = r#"{"video_url":"https://a.example/v","max_dynamic_patch":1,"chat_template":"a"}"#;
+        for body in [
+            with_part(r#"{"image_url":{"url":"https://a.example/video.png","detail":"high"}}"#),
+            with_part(r#"{"video_url":{"url":"data:video/mp4;base64,AA"}},{"input_audio":{"data":"UklGRgAA"}}"#),
+            format!(r#"{{"messages":[{{"tool_calls":[{{"function":{{"arguments":{own}}}}}]}}]}}"#),
+            format!(r#"{{"tools":[{{"type":"function","function":{{"parameters":{own}}}}}]}}"#),
+            format!(r#"{{"response_format":{{"json_schema":{own}}}}}"#),
+            r#"{"chat_template_kwargs":{"enable_thinking":false,"chat_template":null}}"#.to_owned(),
+        ] {
+            assert_eq!(sent(&PAID, &body).unwrap(), body);
+        }
     }
 
     #[test]

@@ -55,6 +55,7 @@ impl Server {
         let limits = work.extras.token_limits.filter(|_| offer.priced_as.is_some() && !work.extras.is_metered);
         let screen = Screen { allowed: &models.rules.allowed_fields, is_paid_by_tokens: limits.is_some() };
         let is_screened = screen.apply(&mut fields).map_err(refused)?;
+        screen.check_nested(&demand).map_err(refused)?;
         check_urls(&urls_after(is_screened, &fields, &demand), models.rules.allows_private_urls).await?;
 
         let paid = limits.map(|limits| paid_for_each(&demand, *path, limits)).transpose()?;
