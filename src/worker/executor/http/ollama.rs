@@ -31,6 +31,9 @@ use crate::executor::{Attempt, Failure};
 /// The first version whose API can refuse a long prompt.
 const VERSION_MIN: [u32; 3] = [0, 12, 6];
 
+/// The first version for which `shift` is an option of a model's process.
+const VERSION_RELOADS: [u32; 3] = [0, 30, 0];
+
 /// The time for loading a large model from a slow disk.
 const LOAD_LIMIT: Duration = Duration::from_secs(600);
 
@@ -57,9 +60,11 @@ impl Server {
             *models.ollama.lock() = None;
             return Ok(());
         }
-        check_version(self.json(self.get("/api/version")).await?["version"].as_str().unwrap_or_default())?;
+        let version = self.json(self.get("/api/version")).await?["version"].as_str().unwrap_or_default().to_owned();
+        check_version(&version)?;
         let tags = self.json(self.get("/api/tags")).await?;
         let new = models.ollama.lock().get_or_insert_default().update(&tags);
+        models.with_ollama(|library| library.reloads_for_shift = numbers_of(&version)[..] >= VERSION_RELOADS[..]);
         for name in new {
             let shown = self.json(self.post("/api/show", &json!({"model": name}))).await?;
             models.with_ollama(|library| library.describe(&name, &shown));
@@ -123,12 +128,14 @@ impl Server {
     }
 
     async fn try_once(&self, work: &Attempt, trial: &Trial<'_>, may_cut: bool) -> Result<Option<u32>, Failure> {
-        let response = match self.send(work, self.url_at(trial.path()), trial.body(may_cut)).await {
-            Err(failure) if failure.code == HTTP_STATUS && failure.detail.contains("context length") => {
-                return Ok(None);
-            }
-            other => other?,
-        };
+        let reloads = self.models.as_ref().and_then(|models| models.with_ollama(|library| library.reloads_for_shift));
+        let is_too_long =
+            |failure: &Failure| ["context length", "context size"].iter().any(|it| failure.detail.contains(it));
+        let response =
+            match self.send(work, self.url_at(trial.path()), trial.body(may_cut, reloads != Some(true))).await {
+                Err(failure) if failure.code == HTTP_STATUS && is_too_long(&failure) => return Ok(None),
+                other => other?,
+            };
         let answer = match read(response, ANSWER_MAX, &Default::default()).await {
             Ok(answer) => answer.unwrap_or_default(),
             Err(failure) => return Err(self.unless_restarting(failure, work.key.1).await),
@@ -176,9 +183,13 @@ impl Server {
     }
 }
 
+fn numbers_of(version: &str) -> Vec<u32> {
+    version.split(['.', '-']).map_while(|number| number.parse().ok()).take(3).collect()
+}
+
 /// A build from source has the version 0.0.0.
 fn check_version(version: &str) -> Result<(), String> {
-    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|number| number.parse().ok()).take(3).collect();
+    let numbers = numbers_of(version);
     if numbers.iter().any(|number| *number > 0) && numbers[..] < VERSION_MIN[..] {
         return Err(format!("Ollama {version:.20} cannot refuse a long prompt: update it to 0.12.6 or later"));
     }

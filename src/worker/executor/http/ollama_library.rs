@@ -13,6 +13,8 @@ use super::catalogue::{Listed, Offer};
 pub(super) struct Library {
     models: BTreeMap<String, Model>,
     default_context: Option<u32>,
+    /// The server loads a model again for a request with another `shift`. It needs none to refuse a long prompt.
+    pub reloads_for_shift: bool,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -80,7 +80,7 @@ impl<'a> Trial<'a> {
         u32::try_from(longest.unwrap_or(0)).unwrap_or(u32::MAX).saturating_add(MARKERS)
     }
 
-    pub fn body(&self, may_cut: bool) -> Bytes {
+    pub fn body(&self, may_cut: bool, sets_shift: bool) -> Bytes {
         let copied: &[&str] = match self.path {
             ModelPath::Chat => &["tools"],
             ModelPath::Completions => &["prompt", "suffix"],
@@ -100,7 +100,9 @@ impl<'a> Trial<'a> {
         set(&mut body, "model", &self.model);
         set(&mut body, "think", &self.think());
         set(&mut body, "truncate", &may_cut);
-        set(&mut body, "shift", &false);
+        if sets_shift {
+            set(&mut body, "shift", &false);
+        }
         set(&mut body, "stream", &false);
         set(&mut body, "options", &json!({"num_predict": 1}));
         serde_json::to_vec(&body).unwrap_or_default().into()
