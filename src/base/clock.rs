@@ -75,10 +75,11 @@ impl Backoff {
 
     /// Counts a failure and waits.
     pub async fn pause(&mut self) {
-        tokio::time::sleep(self.next()).await;
+        tokio::time::sleep(self.next_pause()).await;
     }
 
-    fn next(&mut self) -> Duration {
+    /// Counts a failure, and returns the time to wait.
+    pub fn next_pause(&mut self) -> Duration {
         let length = self.first.saturating_mul(1 << self.failures.min(16)).min(self.longest);
         self.failures = self.failures.saturating_add(1);
         length.mul_f64(rand::random_range(0.5..=1.0))
@@ -102,10 +103,10 @@ mod tests {
         let millis = Duration::from_millis;
         let mut backoff = Backoff::new(millis(100), millis(500));
         for length in [100, 200, 400, 500, 500] {
-            let pause = backoff.next();
+            let pause = backoff.next_pause();
             assert!((millis(length / 2)..=millis(length)).contains(&pause), "{pause:?} of {length} ms");
         }
         backoff.reset();
-        assert!(backoff.next() <= millis(100) && backoff.failures() == 1);
+        assert!(backoff.next_pause() <= millis(100) && backoff.failures() == 1);
     }
 }

@@ -33,7 +33,7 @@ pub use ca_certificates::{
     Authority, Error as AuthorityError, of_system as system_authorities, read as read_authorities,
 };
 pub use node_certificate::{node_extension, node_of, trusting_nodes};
-pub use retry_after::retry_after;
+pub use retry_after::{parse_retry_after, retry_after};
 pub use trust::{Check, Trust, advice, client_config, trusting};
 
 use crate::tasks::Tasks;

@@ -14,13 +14,14 @@
 
 mod file;
 mod http;
+mod overload;
 mod progress;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 use std::path::{Component, Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ciro_base::clock;
@@ -32,6 +33,7 @@ use reqwest::Url;
 use tokio::io::AsyncReadExt as _;
 use tracing::{debug, info};
 
+use self::progress::Progress;
 use super::executor::{Attempt, Failure, Reference};
 use ciro_blobs::blob_store::{self, BlobStore, BlobWriter, Pin};
 
@@ -107,7 +109,8 @@ impl Inputs {
         let started = clock::instant();
         let limit = work.timeout;
         let late = |_| unreachable(format!("the input was not downloaded within {} s", limit.as_secs_f32()));
-        let pin = tokio::time::timeout(limit, self.fetch(reference, work.input_sha256)).await.map_err(late)??;
+        let fetched = self.fetch(reference, work.input_sha256, Some(started + limit));
+        let pin = tokio::time::timeout(limit, fetched).await.map_err(late)??;
         let size = tokio::fs::metadata(pin.path()).await.map_or(reference.size, |about| about.len());
         info!(job = %work.key.0, bytes = size, took_ms = started.elapsed().as_millis(), "input downloaded");
         work.timeout = work.timeout.saturating_sub(started.elapsed());
@@ -117,10 +120,10 @@ impl Inputs {
     /// Fetches a shared file, within the same rules.
     pub(super) async fn bring_shared(&self, uri: &str, file: FileRef) -> Result<Pin, Failure> {
         let reference = Reference { uri: uri.to_owned(), size: file.size };
-        self.fetch(&reference, Some(file.sha256)).await
+        self.fetch(&reference, Some(file.sha256), None).await
     }
 
-    async fn fetch(&self, reference: &Reference, wanted: Option<Digest>) -> Result<Pin, Failure> {
+    async fn fetch(&self, reference: &Reference, wanted: Option<Digest>, end: Option<Instant>) -> Result<Pin, Failure> {
         let wanted = wanted.ok_or_else(|| Failure::permanent("input_refused", "the reference has no digest"))?;
         if reference.size > self.policy.max_bytes {
             let detail = format!(
@@ -145,7 +148,7 @@ impl Inputs {
                     .await
                     .map_err(late)??;
             }
-            _ => http::read(&self.policy, &self.http, url, &mut sink).await?,
+            _ => http::read(Progress::new(&self.policy, end), &self.http, url, &mut sink).await?,
         }
         let pin = keep(&self.blobs, sink.whole()?, &wanted).await?;
         self.note(origin);
@@ -161,7 +164,9 @@ impl Inputs {
         let policy = Policy { schemes: vec!["http".to_owned(), "https".to_owned()], ..self.policy.clone() };
         let mut sink =
             Sink { draft: self.blobs.draft().await.map_err(trouble)?, size: Some(file.size), most: file.size };
-        http::read(&policy, &self.http, url, &mut sink).await?;
+        // The nodes can send the file too, so an overloaded bucket gets little time.
+        let progress = Progress::new(&policy, Some(clock::instant() + policy.idle));
+        http::read(progress, &self.http, url, &mut sink).await?;
         keep(&self.blobs, sink.whole()?, &file.sha256).await
     }
 

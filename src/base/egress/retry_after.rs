@@ -13,11 +13,11 @@ use crate::clock;
 pub fn retry_after(response: &Response) -> Option<Duration> {
     let busy = matches!(response.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
     let said = response.headers().get(header::RETRY_AFTER).filter(|_| busy)?.to_str().ok()?;
-    parse_after(said, clock::now())
+    parse_retry_after(said, clock::now())
 }
 
 /// Parses seconds or an HTTP date.
-fn parse_after(said: &str, now: Timestamp) -> Option<Duration> {
+pub fn parse_retry_after(said: &str, now: Timestamp) -> Option<Duration> {
     if let Ok(seconds) = said.trim().parse::<u32>() {
         return Some(Duration::from_secs(seconds.into()));
     }
@@ -35,11 +35,11 @@ mod tests {
         // 1994-11-06T08:49:37Z.
         let now = Timestamp(784_111_777_000);
         let secs = |secs| Some(Duration::from_secs(secs));
-        assert_eq!(parse_after(" 120 ", now), secs(120));
-        assert_eq!(parse_after("Sun, 06 Nov 1994 08:50:37 GMT", now), secs(60));
-        assert_eq!(parse_after("Sun, 06 Nov 1994 08:00:00 GMT", now), secs(0), "a date in the past");
+        assert_eq!(parse_retry_after(" 120 ", now), secs(120));
+        assert_eq!(parse_retry_after("Sun, 06 Nov 1994 08:50:37 GMT", now), secs(60));
+        assert_eq!(parse_retry_after("Sun, 06 Nov 1994 08:00:00 GMT", now), secs(0), "a date in the past");
         for unfit in ["", "soon", "-1", "1.5", "99999999999999999999"] {
-            assert_eq!(parse_after(unfit, now), None, "{unfit}");
+            assert_eq!(parse_retry_after(unfit, now), None, "{unfit}");
         }
     }
 }

@@ -8,11 +8,12 @@
 //! A download that breaks continues with `Range`, from the first URL, because the link of a redirect may have expired.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use ciro_base::clock;
 use ciro_base::egress::{self, Resolver, innermost, is_not_public};
 use reqwest::{Client, ClientBuilder, Response, StatusCode, Url, header};
 
+use super::overload::{self, Wait};
 use super::progress::Progress;
 use super::{Policy, Sink, forbidden, mismatch, not_found, refused, unreachable};
 use crate::executor::Failure;
@@ -31,29 +32,26 @@ pub fn client(policy: &Policy) -> ClientBuilder {
         .dns_resolver(Arc::new(Resolver::new(policy.allow_private)))
 }
 
-/// The wait after a 429 without `Retry-After`.
-const USUAL_WAIT: Duration = Duration::from_secs(10);
-
 /// Why a connection has not brought the rest of the file.
 struct Break {
     failure: Failure,
-    retry_after: Option<Duration>,
+    wait: Option<Wait>,
 }
 
 impl From<Failure> for Break {
     fn from(failure: Failure) -> Self {
-        Self { failure, retry_after: None }
+        Self { failure, wait: None }
     }
 }
 
-pub async fn read(policy: &Policy, client: &Client, url: Url, sink: &mut Sink) -> Result<(), Failure> {
-    let mut progress = Progress::new(policy);
+pub async fn read(mut progress: Progress<'_>, client: &Client, url: Url, sink: &mut Sink) -> Result<(), Failure> {
+    let policy = progress.policy;
     loop {
         let before = sink.draft.size();
-        let Err(Break { failure, retry_after }) = read_rest(policy, client, &url, sink, &mut progress).await else {
+        let Err(Break { failure, wait }) = read_rest(policy, client, &url, sink, &mut progress).await else {
             return Ok(());
         };
-        match progress.pause(sink.draft.size() > before, retry_after) {
+        match progress.pause(sink.draft.size() > before, wait) {
             Some(pause) if failure.code == "input_unreachable" => tokio::time::sleep(pause).await,
             _ => return Err(failure),
         }
@@ -69,6 +67,10 @@ async fn read_rest(
 ) -> Result<(), Break> {
     let offset = sink.draft.size();
     let mut response = follow(policy, client, url.clone(), offset).await?;
+    // The connection broke after the last byte, or the file has shrunk. Its digest tells which.
+    if response.status() == StatusCode::RANGE_NOT_SATISFIABLE {
+        return Ok(());
+    }
     let is_part = response.status() == StatusCode::PARTIAL_CONTENT;
     // A server without ranges sends everything again.
     let mut position = if is_part { start_of_part(&response, offset)? } else { 0 };
@@ -104,9 +106,7 @@ async fn follow(policy: &Policy, client: &Client, mut url: Url, offset: u64) -> 
         check_host(policy, &url)?;
         let response = send(policy, client, &url, offset).await?;
         if !response.status().is_redirection() {
-            let usual = (response.status() == StatusCode::TOO_MANY_REQUESTS).then_some(USUAL_WAIT);
-            let retry_after = egress::retry_after(&response).or(usual);
-            return judge(response).map_err(|failure| Break { failure, retry_after });
+            return judge(policy, response, offset).await;
         }
         let location = response.headers().get(header::LOCATION).and_then(|value| value.to_str().ok());
         let next = location.and_then(|location| url.join(location).ok());
@@ -142,14 +142,23 @@ fn not_public() -> Failure {
     forbidden("this worker does not download from loopback, link-local or private addresses")
 }
 
-fn judge(response: Response) -> Result<Response, Failure> {
+async fn judge(policy: &Policy, mut response: Response, offset: u64) -> Result<Response, Break> {
     let status = response.status();
-    let said = || format!("the server answered {status}");
-    match status {
-        StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(response),
-        StatusCode::NOT_FOUND | StatusCode::GONE => Err(not_found(said())),
-        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_EARLY | StatusCode::TOO_MANY_REQUESTS => Err(unreachable(said())),
-        status if status.is_server_error() => Err(unreachable(said())),
-        _ => Err(refused(said())),
+    if matches!(status.as_u16(), 200 | 206) || (status == StatusCode::RANGE_NOT_SATISFIABLE && offset > 0) {
+        return Ok(response);
     }
+    let body =
+        if status == StatusCode::FORBIDDEN { next_bytes(policy, &mut response).await.ok().flatten() } else { None };
+    let wait = overload::wait_after(status, response.headers(), &body.unwrap_or_default(), clock::now());
+    let said = format!("the server answered {status}");
+    let failure = match (status.as_u16(), wait) {
+        (_, Some(Wait::Named(time))) => unreachable(format!("{said}, and asks to wait for {} s", time.as_secs())),
+        (500.., _) | (_, Some(_)) => unreachable(said),
+        (404 | 410, _) => not_found(said),
+        (400 | 401 | 403, _) if offset > 0 => refused(format!(
+            "{said} when the download was continued after {offset} bytes: a signed URL may have expired"
+        )),
+        _ => refused(said),
+    };
+    Err(Break { failure, wait })
 }

@@ -40,8 +40,7 @@ impl Server {
         let (tasks, asked) = (Tasks::new(), Arc::<std::sync::atomic::AtomicUsize>::default());
         let count = asked.clone();
         listener.serve(&tasks, move |connection| {
-            count.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
-            serve(connection)
+            serve(connection, count.fetch_add(1, std::sync::atomic::Ordering::SeqCst))
         });
         Self { port, tasks, asked }
     }
@@ -51,7 +50,7 @@ impl Server {
     }
 }
 
-async fn serve(mut connection: Connection) -> std::io::Result<()> {
+async fn serve(mut connection: Connection, earlier: usize) -> std::io::Result<()> {
     let request = connection.request().await?;
     let from = request.header("range").and_then(|range| range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok());
     let (from, path) = (from.unwrap_or(0), request.path);
@@ -75,6 +74,14 @@ async fn serve(mut connection: Connection) -> std::io::Result<()> {
         "/breaks" => sized(&BYTES[..5], BYTES.len()),
         "/no-ranges" => sized(if from > 0 { BYTES } else { &BYTES[..5] }, BYTES.len()),
         "/busy" => response(429, &["retry-after: 3600"], ""),
+        "/slow-down" if earlier < 2 => status(503),
+        "/limited" if earlier < 1 => response(403, &["retry-after: 1"], ""),
+        "/slow-down" | "/limited" => sized(BYTES, BYTES.len()),
+        "/after-the-timeout" => response(503, &["retry-after: 40"], ""),
+        "/expires" if from > 0 => status(403),
+        "/expires" => sized(&BYTES[..5], BYTES.len()),
+        "/no-end" if from > 0 => status(416),
+        "/no-end" => [b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n15\r\n", BYTES, b"\r\n"].concat(),
         "/long" => sized(&[7; 1_000], 1_000),
         "/endless" => return endless(connection).await,
         "/slow" => return trickle(connection).await,
@@ -259,7 +266,7 @@ async fn without_a_stated_size_digest_and_worker_limit_are_checked() {
 
 #[tokio::test]
 async fn the_response_of_a_server_decides_whether_a_failure_is_retryable() {
-    let (server, bench) = (Server::start().await, bench(|_| {}));
+    let (server, bench) = (Server::start().await, bench(|policy| policy.total = Duration::from_secs(2)));
     assert_eq!(bench.code(&server.url("/nowhere")).await, ("input_not_found", false));
     assert_eq!(bench.code(&server.url("/gone")).await, ("input_not_found", false));
     assert_eq!(bench.code(&server.url("/forbidden")).await, ("input_refused", false));
@@ -280,6 +287,18 @@ async fn a_download_continues_where_it_broke_and_fails_only_without_progress() {
     assert_eq!(bench.bring(&server.url("/no-ranges")).await.unwrap(), BYTES);
     for path in ["/torn", "/busy"] {
         assert_eq!(bench.code(&server.url(path)).await, ("input_unreachable", true), "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_download_waits_for_an_overloaded_server_while_it_can_still_succeed() {
+    let bench = bench(|policy| policy.total = Duration::from_secs(600));
+    for path in ["/slow-down", "/limited", "/no-end"] {
+        assert_eq!(bench.bring(&Server::start().await.url(path)).await.unwrap(), BYTES, "{path}");
+    }
+    for (path, cause) in [("/after-the-timeout", "asks to wait for 40 s"), ("/expires", "may have expired")] {
+        let failure = bench.bring(&Server::start().await.url(path)).await.unwrap_err();
+        assert!(failure.detail.contains(cause), "{failure:?}");
     }
 }
 
