@@ -210,7 +210,9 @@ impl Engine {
 
     /// Starts a container, and stays attached to it.
     pub(super) fn start_command(&self, name: &str, info: &Info) -> Command {
-        let arguments = ["start", "--attach", "--interactive", name];
+        // Newer code of podman looks for its detach keys anywhere in the input, and then drops the rest.
+        let keys = info.is_podman.then_some("--detach-keys=");
+        let arguments = ["start", "--attach", "--interactive"].into_iter().chain(keys).chain([name]);
         if !(info.is_podman && info.is_rootless && info.uses_systemd && weight::is_system_service()) {
             return self.command(arguments);
         }
