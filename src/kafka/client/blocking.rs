@@ -1,12 +1,13 @@
 //! Runs blocking calls of librdkafka outside the async runtime, whose threads serve Raft.
 //!
 //! A caller waits at most until the deadline, and not at all once the node stops. The call itself may then still run on
-//! its thread; it checks its [`Deadline`] between steps and ends soon.
+//! its thread; it checks its [`Deadline`] between steps and ends soon. A call that can hang gets [`run_detached`].
 
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use crate::Error;
@@ -53,12 +54,35 @@ pub(super) async fn run_blocking<T: Send + 'static>(
     limit: Duration,
     work: impl FnOnce(&Deadline) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
+    let working =
+        |deadline| async move { tasks.spawn_blocking(move || work(&deadline)).await.map_err(|_| Error::Stopping)? };
+    until_deadline(tasks, limit, working).await
+}
+
+/// Like [`run_blocking`], on a thread for which the end of the process does not wait.
+pub(super) async fn run_detached<T: Send + 'static>(
+    tasks: &Tasks,
+    limit: Duration,
+    work: impl FnOnce(&Deadline) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let working = |deadline| async move {
+        let (done, result) = oneshot::channel();
+        let started = Tasks::thread("kafka-call", move || drop(done.send(work(&deadline))));
+        started.map_err(|error| Error::Spent(format!("start a thread: {error}")))?;
+        result.await.map_err(|_| Error::Stopping)?
+    };
+    until_deadline(tasks, limit, working).await
+}
+
+async fn until_deadline<T, F: Future<Output = Result<T, Error>>>(
+    tasks: &Tasks,
+    limit: Duration,
+    working: impl FnOnce(Deadline) -> F,
+) -> Result<T, Error> {
     let given_up = tasks.token().child_token();
-    let deadline = Deadline::new(limit, given_up.clone());
     let _when_nobody_waits = given_up.clone().drop_guard();
-    let working = tasks.spawn_blocking(move || work(&deadline));
     tokio::select! {
-        done = working => done.map_err(|_| Error::Stopping)?,
+        done = working(Deadline::new(limit, given_up.clone())) => done,
         () = given_up.cancelled() => Err(Error::Stopping),
         () = tokio::time::sleep(limit + TIMEOUT_MARGIN) => Err(late(limit)),
     }

@@ -60,6 +60,11 @@ impl Broker {
         self.cluster.bootstrap_servers()
     }
 
+    #[cfg(test)]
+    pub(super) fn set_coordinator(&self, of: rdkafka::mocking::MockCoordinator, broker: i32) {
+        self.cluster.coordinator(of, broker).unwrap();
+    }
+
     /// Executes a command line.
     pub fn execute(&self, line: &str) -> Result<(), String> {
         commands::execute(&self.cluster, line)

@@ -2,6 +2,7 @@
 //!
 //! The messages of a batch are queued in order.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -22,8 +23,26 @@ use crate::{Error, Message};
 /// Pause while the producer's queue is full.
 const QUEUE_FULL_PAUSE: Duration = Duration::from_millis(5);
 
+/// The end of a producer waits for librdkafka's threads. So it gets a thread of its own, whoever has used it last.
+pub(super) struct SharedProducer(Option<BaseProducer<ClientCallbacks>>);
+
+impl Deref for SharedProducer {
+    type Target = BaseProducer<ClientCallbacks>;
+
+    fn deref(&self) -> &Self::Target {
+        self.0.as_ref().unwrap_or_else(|| unreachable!("only the drop takes the producer"))
+    }
+}
+
+impl Drop for SharedProducer {
+    fn drop(&mut self) {
+        let producer = self.0.take();
+        drop(Tasks::thread("kafka-close", move || drop(producer)));
+    }
+}
+
 pub(super) struct RecordProducer {
-    producer: Arc<BaseProducer<ClientCallbacks>>,
+    producer: Arc<SharedProducer>,
     closing: Arc<AtomicBool>,
 }
 
@@ -31,22 +50,18 @@ impl RecordProducer {
     pub(super) fn new(config: &ClientConfig, client: &'static str) -> Result<Self, Error> {
         let producer: BaseProducer<ClientCallbacks> =
             config.create_with_context(ClientCallbacks::new(client)).map_err(|error| errors::of(&error, None, ""))?;
-        let line = Self { producer: Arc::new(producer), closing: Arc::default() };
+        let line = Self { producer: Arc::new(SharedProducer(Some(producer))), closing: Arc::default() };
         let (producer, closing) = (line.producer.clone(), line.closing.clone());
         let serve = move || {
             while !closing.load(Ordering::SeqCst) {
                 producer.poll(STEP_MAX);
-            }
-            // Dropping the last reference waits for librdkafka's threads, so this thread must be the one that does it.
-            while Arc::strong_count(&producer) > 1 {
-                std::thread::sleep(Duration::from_millis(1));
             }
         };
         Tasks::thread("kafka-writer", serve).map_err(|error| Error::Spent(format!("start a thread: {error}")))?;
         Ok(line)
     }
 
-    pub(super) fn producer(&self) -> &Arc<BaseProducer<ClientCallbacks>> {
+    pub(super) fn producer(&self) -> &Arc<SharedProducer> {
         &self.producer
     }
 }

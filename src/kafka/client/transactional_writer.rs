@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerGroupMetadata};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
-use rdkafka::producer::{BaseProducer, Producer};
+use rdkafka::producer::Producer;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::batch::Batch;
-use super::blocking::{Deadline, run_blocking};
+use super::blocking::{Deadline, run_blocking, run_detached};
 use super::context::ClientCallbacks;
 use super::producer::{RecordProducer, ended, hand_over};
 use super::{errors, metadata, settings};
@@ -79,7 +79,8 @@ impl TransactionalWriter {
             ended(when_over, self.handle.options().timing.transaction, self.handle.tasks()).await?;
         }
         batch.outcome(self.line.producer())?;
-        self.commit(published_seq).await?;
+        self.add_published_seq(published_seq).await?;
+        self.commit().await?;
         self.open = false;
         Ok(())
     }
@@ -94,14 +95,21 @@ impl TransactionalWriter {
         run_blocking(self.handle.tasks(), limit, work).await
     }
 
-    async fn commit(&self, published_seq: TopicPartitionList) -> Result<(), Error> {
-        let (producer, group): (Arc<BaseProducer<ClientCallbacks>>, _) =
-            (self.line.producer().clone(), self.group.clone());
-        let limit = self.handle.options().timing.transaction;
+    /// If the group's coordinator has died, librdkafka ignores the timeout of this call (its issue 5511). The call returns
+    /// when a connection of the producer next opens or closes. The next writer fences this one, so it commits nothing.
+    async fn add_published_seq(&self, published_seq: TopicPartitionList) -> Result<(), Error> {
+        let (producer, group) = (self.line.producer().clone(), self.group.clone());
+        // The call makes two requests: to the transaction's coordinator, and to the group's.
+        let limit = 2 * self.handle.options().timing.request;
         let work = move |deadline: &Deadline| {
-            repeat(deadline, |step| producer.send_offsets_to_transaction(&published_seq, &group, step))?;
-            repeat(deadline, |step| producer.commit_transaction(step))
+            repeat(deadline, |step| producer.send_offsets_to_transaction(&published_seq, &group, step))
         };
+        run_detached(self.handle.tasks(), limit, work).await
+    }
+
+    async fn commit(&self) -> Result<(), Error> {
+        let (producer, limit) = (self.line.producer().clone(), self.handle.options().timing.transaction);
+        let work = move |deadline: &Deadline| repeat(deadline, |step| producer.commit_transaction(step));
         run_blocking(self.handle.tasks(), limit, work).await
     }
 

@@ -1,5 +1,7 @@
 //! Brokers that become unreachable, come back, or never existed.
 
+use rdkafka::mocking::MockCoordinator;
+
 use super::*;
 
 /// An address without a listener.
@@ -36,6 +38,30 @@ async fn a_batch_is_sent_once_the_broker_is_back() {
     assert_eq!(values(&records), ["meanwhile"]);
     let seen = view(&stage.handle, |view| view.state == State::Connected).await;
     assert_eq!((seen.last_error, seen.alarms), (None, vec![]));
+}
+
+/// The test also ends, although the call of the first writer is still blocked.
+#[tokio::test]
+async fn a_writer_gives_up_soon_when_the_coordinator_of_its_group_has_died() {
+    let broker = Broker::start(3, &[("results".to_owned(), 1), ("results.progress".to_owned(), 1)]).unwrap();
+    let options = options(&broker.bootstrap_servers());
+    let group = || MockCoordinator::Group(options.journal_group());
+    broker.set_coordinator(group(), 3);
+    broker.set_coordinator(MockCoordinator::Transaction(options.transactional_id()), 1);
+    ["leader results 0 1", "leader results.progress 0 1"].iter().for_each(|line| broker.execute(line).unwrap());
+    let (handle, tasks) = connect(options.clone());
+    let (mut writer, _) = handle.exact_writer("ours").await.unwrap();
+    writer.send(vec![message("results", "a")], 1).await.unwrap();
+
+    broker.execute("down 3").unwrap();
+    let given_up = writer.send(vec![message("results", "b")], 2).await;
+    assert_eq!(given_up, Err(Error::Down("no answer within 10000 ms".to_owned())));
+    drop(writer);
+
+    broker.set_coordinator(group(), 2);
+    let (mut writer, _) = handle.exact_writer("ours").await.unwrap();
+    writer.send(vec![message("results", "b")], 2).await.unwrap();
+    tasks.cancel();
 }
 
 #[tokio::test]
