@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::outdated::{Outdated, STAGES_MAX, Stage};
+pub use self::outdated::{Outdated, Outdating, STAGES_MAX, Stage};
 use crate::access::ClientId;
 use crate::cow_map::Map;
 use crate::job::Source;

@@ -160,6 +160,8 @@ pub enum JobExtension {
     Map(Box<str>),
     Raised(Box<[Raised]>),
     MapSize(MapSize),
+    /// The parents that had failed or were cancelled when the job was released.
+    FailedParents(Box<[JobId]>),
 }
 
 /// Who adds an extension to a job.
@@ -231,6 +233,7 @@ impl JobExtension {
             Self::Stages(_) => ("stages", PEOPLE, Client),
             Self::Map(_) => ("map", PEOPLE, Client),
             Self::Raised(_) => ("map", PEOPLE, Apply),
+            Self::FailedParents(_) => ("after", PEOPLE, Apply),
             Self::MapSize(_) => ("map_size", PEOPLE, Client),
         }
     }
@@ -279,7 +282,7 @@ impl JobExtension {
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) | Self::ContextAbove(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
-            Self::KeepWarmSecs(_) | Self::Raised(_) | Self::MapSize(_) => 0,
+            Self::KeepWarmSecs(_) | Self::Raised(_) | Self::MapSize(_) | Self::FailedParents(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }

@@ -340,7 +340,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         }
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
-        JobExtension::MapSize(size) => size.calls > 0 && size.per_job > 0,
+        JobExtension::MapSize(_) | JobExtension::FailedParents(_) => true,
         JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::Raised(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use ciro_base::soft_state::Progress;
 use ciro_domain::JobSpec;
 use ciro_domain::archive::Archived;
+use ciro_domain::batches::Outdating;
 use ciro_domain::job::{Cause, Job, Source};
 use ciro_domain::{JobState, State, WorkerId};
 use ciro_submission::escalation::EscalationBody;
@@ -376,10 +377,10 @@ impl JobBody {
 
     /// For a list that may be that of one tag.
     #[must_use]
-    pub fn in_batch(self, state: &State, job: &Job, tag: Option<&str>) -> Self {
+    pub fn in_batch(self, state: &State, job: &Job, tag: Option<&str>, outdating: &mut Outdating) -> Self {
         let Some(tag) = tag else { return self };
         let replaced = state.batches().has_left(job, Some(tag)).then_some(true);
-        Self { replaced, in_batch: MemberBody::of(state, job, tag), ..self }
+        Self { replaced, in_batch: MemberBody::of(state, job, tag, outdating), ..self }
     }
 
     /// Adds what only some callers may see.

@@ -36,7 +36,7 @@ struct Listing {
 
 pub(super) async fn list(api: &Api, request: &Request) -> Result<JobList, Problem> {
     let client = api.client().clone();
-    let filter = client.read(|state| Filter::of(request).without_replaced(request, state));
+    let filter = client.read(|state| Filter::of(request).with_archive(&client).without_replaced(request, state));
     let ends = filter.ends();
     let left = ends.start..position(request).map_or(ends.end, |position| position.min(ends.end));
     let mut listing = Listing { view: client.view(), client, filter, page: Page::of(request), left };

@@ -7,7 +7,7 @@ use ciro_base::clock;
 use ciro_database::JobQuery;
 use ciro_domain::access::ClientId;
 use ciro_domain::archive::Archived;
-use ciro_domain::batches::Batches;
+use ciro_domain::batches::{Batches, Outdating};
 use ciro_domain::ends::EndKey;
 use ciro_domain::job::Source;
 use ciro_domain::{Job, JobId, JobState, State, Timestamp, WorkerId};
@@ -80,6 +80,7 @@ pub(super) struct Filter {
     pub only: Option<BTreeSet<JobId>>,
     /// Set if jobs that have left their batches are not wanted.
     pub batches: Option<Batches>,
+    pub outdating: parking_lot::Mutex<Outdating>,
     map: Option<String>,
     only_raised: bool,
     error: Option<String>,
@@ -119,6 +120,7 @@ impl Filter {
             search: request.text("search").map(|text| (text.to_owned(), IdPart::parse(text))),
             only: ["reason", "pipeline", "level"].iter().find_map(|name| request.text(name)).map(|_| BTreeSet::new()),
             batches: None,
+            outdating: parking_lot::Mutex::default(),
             map: owned("map"),
             only_raised: request.text("raised").is_some(),
             error: owned("error"),
@@ -167,13 +169,18 @@ impl Filter {
 
     /// A job as the list shows it.
     pub(super) fn body(&self, state: &State, job: &Job) -> JobBody {
-        JobBody::of(state, job).in_batch(state, job, self.tag.as_deref())
+        JobBody::of(state, job).in_batch(state, job, self.tag.as_deref(), &mut self.outdating.lock())
     }
 
     /// See [`JobBody::of_archived`].
     pub(super) fn archived_body(&self, state: &State, archived: Archived, is_old: bool) -> JobBody {
         let job = archived.job.clone();
-        JobBody::of_archived(state, archived, is_old).in_batch(state, &job, self.tag.as_deref())
+        JobBody::of_archived(state, archived, is_old).in_batch(
+            state,
+            &job,
+            self.tag.as_deref(),
+            &mut self.outdating.lock(),
+        )
     }
 
     /// The positions at which finished jobs of the list can be.

@@ -38,7 +38,7 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 
 fn page(view: &State, context: &Context, too_low: &TooLow, request: &Request) -> Result<JobList, Problem> {
     let mut reasons = Reasons::new(context, view, too_low);
-    let filter = Filter::of(request).narrowed(request, view, &mut reasons);
+    let filter = Filter::of(request).with_archive(&context.client).narrowed(request, view, &mut reasons);
     let mut page = Page::of(request);
     let start = after(request).map(JobId);
     match request.text("order") {

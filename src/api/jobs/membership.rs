@@ -1,7 +1,8 @@
 //! What a list of jobs with one tag says about their places in that batch.
 
-use ciro_domain::batches::{Outdated, Place};
-use ciro_domain::{Job, State};
+use ciro_consensus as consensus;
+use ciro_domain::batches::{Outdated, Outdating, Place};
+use ciro_domain::{Job, JobState, State};
 use ciro_submission::stages::StageDto;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -25,7 +26,7 @@ pub(super) struct MemberBody {
 
 impl MemberBody {
     /// `None` if there is nothing to say.
-    pub fn of(state: &State, job: &Job, tag: &str) -> Option<Self> {
+    pub fn of(state: &State, job: &Job, tag: &str, outdating: &mut Outdating) -> Option<Self> {
         let name = match state.batches().place(job, tag) {
             Place::Listed(_, entry) => Some(entry.name.to_string()),
             Place::Joined => None,
@@ -33,14 +34,19 @@ impl MemberBody {
         };
         let stages = state.stages_of(job, tag);
         let stages = (!stages.is_empty()).then(|| stages.iter().map(StageDto::of).collect());
-        let outdated = state.outdated(job, tag).map(reason);
+        let outdated = outdating.of(state, job, tag).map(reason);
         (name.is_some() || stages.is_some() || outdated.is_some()).then_some(Self { name, stages, outdated })
     }
+}
+
+pub(super) fn outdating(client: &consensus::Handle) -> Outdating {
+    let client = client.clone();
+    Outdating::new(move |id| client.archived_state(id) == Some(JobState::Completed))
 }
 
 pub(super) fn reason(outdated: Outdated<'_>) -> String {
     match outdated {
         Outdated::Stage(tag) => format!("an update has changed the earlier stage {tag:?}, or has not finished it"),
-        Outdated::Parent(id) => format!("the parent {id} was replaced, or has completed only later"),
+        Outdated::Parent(id) => format!("the parent {id} was replaced, is outdated, or has completed only later"),
     }
 }

@@ -1,13 +1,21 @@
 //! The filters of jobs that depend on other jobs or on workers.
 
+use ciro_consensus as consensus;
 use ciro_domain::State;
 
 use super::explain::Reasons;
 use super::filter::Filter;
+use super::membership;
 use super::pipeline::Graph;
 use crate::request::Request;
 
 impl Filter {
+    /// Lets a list tell that a job is outdated by an archived parent.
+    pub(super) fn with_archive(mut self, client: &consensus::Handle) -> Self {
+        self.outdating = membership::outdating(client).into();
+        self
+    }
+
     /// Applies `replaced`.
     pub(super) fn without_replaced(mut self, request: &Request, state: &State) -> Self {
         if request.text("replaced").is_some() {

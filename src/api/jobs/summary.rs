@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
-use ciro_domain::batches::Outdated;
 use ciro_domain::{Job, JobId, JobState, State, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -113,9 +112,10 @@ fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Reque
     let filter = Filter::or_all_states(request).narrowed(request, state, &mut reasons);
     let (mut waiting, mut failed, mut batches) = (Groups::default(), Groups::default(), Batches::default());
     let (mut counts, mut jobs) = (Counts::default(), Vec::new());
+    let mut outdating = membership::outdating(&context.client);
     for job in state.jobs_after(None).filter(|job| filter.takes(job)) {
         counts[job.state as usize] += 1;
-        batches.add(state, job);
+        batches.add(state, job, &mut outdating);
         jobs.push(&**job);
         match (job.state, &job.error) {
             (JobState::Failed, Some(error)) => failed.add(job, &error.code, error.exit_code()),
@@ -124,8 +124,9 @@ fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Reque
         }
     }
     let totals = filter::is_given(request).then(|| Totals::of(state, &jobs, context.client.log_now()));
-    let outdated = |job| outdated(state, job, filter.tag.as_deref());
-    let outdated: Vec<_> = jobs.iter().copied().filter(|_| totals.is_some()).filter_map(outdated).collect();
+    let shown = jobs.iter().copied().filter(|_| totals.is_some());
+    let outdated: Vec<_> =
+        shown.filter_map(|job| outdating.of(state, job, filter.tag.as_ref().or(job.spec.tags.first())?)).collect();
     Summary {
         counts: by_state(counts),
         waiting: waiting.largest(state),
@@ -137,11 +138,6 @@ fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Reque
         outdated_reason: outdated.first().copied().map(membership::reason),
         totals,
     }
-}
-
-/// In the batch of `tag`, or else of the job's first tag.
-fn outdated<'a>(state: &'a State, job: &'a Job, tag: Option<&str>) -> Option<Outdated<'a>> {
-    state.outdated(job, tag.or(job.spec.tags.first().map(String::as_str))?)
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {

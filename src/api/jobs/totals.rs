@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::batches::Place;
+use ciro_domain::batches::{Outdating, Place};
 use ciro_domain::ends::{EndKey, Order};
 use ciro_domain::job::Source;
 use ciro_domain::{Job, JobState, Price, State, Timestamp};
@@ -130,7 +130,7 @@ pub(super) struct Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    pub fn add(&mut self, state: &'a State, job: &'a Job) {
+    pub fn add(&mut self, state: &'a State, job: &'a Job, outdating: &mut Outdating) {
         for tag in &job.spec.tags {
             let place = state.batches().place(job, tag);
             if matches!(place, Place::Left) {
@@ -139,7 +139,7 @@ impl<'a> Batches<'a> {
             let tally = self.tags.entry(tag).or_default();
             tally.add(job);
             tally.listed += usize::from(matches!(place, Place::Listed(..)));
-            tally.is_outdated = tally.is_outdated || state.outdated(job, tag).is_some();
+            tally.is_outdated = tally.is_outdated || outdating.of(state, job, tag).is_some();
             if !tally.sources.contains(&job.source) {
                 tally.sources.push(job.source);
             }

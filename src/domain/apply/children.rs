@@ -6,7 +6,7 @@ use super::Applier;
 use crate::command::{Applied, Rejection, Reply, Submit};
 use crate::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT_LOST, ParentOutput};
 use crate::extension::JobExtension;
-use crate::feature_level::MARKET;
+use crate::feature_level::{MARKET, PEOPLE};
 use crate::files::{FileKey, Kind, Owner};
 use crate::ids::JobId;
 use crate::job::{Cause, Job, JobError, JobState};
@@ -114,10 +114,13 @@ impl Applier<'_> {
                 format!("the cluster does not store the output of job {parent}: it did not fit, or was removed");
             return self.fail_child(id, PARENT_LOST, detail);
         }
+        let has_failed = |parent: &JobId| self.job(*parent).is_ok_and(|parent| parent.state != JobState::Completed);
+        let failed: Box<[JobId]> = child.spec.parents().iter().copied().filter(has_failed).collect();
+        let failed = (self.state.level >= PEOPLE && !failed.is_empty()).then_some(JobExtension::FailedParents(failed));
         let now = self.state.now;
         self.change(id, |job| {
             job.spec.release(outputs);
-            mark.into_iter().for_each(|mark| job.spec.set_extension(mark));
+            mark.into_iter().chain(failed).for_each(|mark| job.spec.set_extension(mark));
             (job.queued_at, job.next_attempt_at, job.error) = (now, now, None);
         })
     }

@@ -1,14 +1,17 @@
 //! Tells whether a member of a batch was made from results that are no longer current.
 //!
 //! A job whose parents were chosen by a tag notes that [`Stage`], and the stages before it. So a new input in the first
-//! stage outdates all later ones, also after retention has removed the parents. Other parents are looked up in memory.
+//! stage outdates all later ones, also after retention has removed the parents. All other changes are found among
+//! the ancestors in memory, and count if they are later than the choice of the member.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{NAME_MAX, Place};
 use crate::dependencies::ParentOutput;
 use crate::extension::find_extension;
-use crate::{Digest, Job, JobId, JobSpec, State};
+use crate::{Digest, Job, JobId, JobSpec, JobState, State, Timestamp};
 
 /// Most stages that a job notes.
 pub const STAGES_MAX: usize = 64;
@@ -28,7 +31,7 @@ pub struct Stage {
 pub enum Outdated<'a> {
     /// An update has changed the members of this earlier stage, or has not finished.
     Stage(&'a str),
-    /// This parent has left its batch, or has completed after the job had run without its output.
+    /// This parent has left its batch, is outdated itself, or has completed after the job had run without it.
     Parent(JobId),
 }
 
@@ -43,10 +46,78 @@ impl JobSpec {
         find_extension!(self, Stages).map_or(&[], |all| all)
     }
 
-    /// The parents without whose outputs the job has run.
+    /// The parents that had failed when the job was released. Below level 7, only those with outputs are known.
     pub fn lacking_parents(&self) -> impl Iterator<Item = JobId> {
         let outputs = self.output_parents().zip(self.parent_outputs().unwrap_or_default());
-        outputs.filter(|(_, output)| **output == ParentOutput::MISSING).map(|(parent, _)| parent)
+        let missing = outputs.filter(|(_, output)| **output == ParentOutput::MISSING).map(|(parent, _)| parent);
+        missing.chain(find_extension!(self, FailedParents).into_iter().flatten().copied())
+    }
+}
+
+/// Answers for the jobs of one request. It looks at each ancestor once.
+pub struct Outdating {
+    /// For each ancestor: when something that it was made from has last changed.
+    changes: BTreeMap<JobId, Option<Timestamp>>,
+    has_completed_in_archive: Box<dyn Fn(JobId) -> bool + Send>,
+}
+
+impl Default for Outdating {
+    fn default() -> Self {
+        Self::new(|_| false)
+    }
+}
+
+impl Outdating {
+    pub fn new(has_completed_in_archive: impl Fn(JobId) -> bool + Send + 'static) -> Self {
+        Self { changes: BTreeMap::new(), has_completed_in_archive: Box::new(has_completed_in_archive) }
+    }
+
+    /// `None` also for a job that has left the batch.
+    pub fn of<'a>(&mut self, state: &'a State, job: &'a Job, tag: &str) -> Option<Outdated<'a>> {
+        let (stages, chosen_at) = match state.batches.place(job, tag) {
+            Place::Listed(list, _) => (&*list.stages, list.at),
+            Place::Joined => (job.spec.stages(), job.submitted_at),
+            Place::Left => return None,
+        };
+        if let Some(stage) = stages.iter().find(|stage| *stage.tag != *tag && state.stage_change(job, stage).is_some())
+        {
+            return Some(Outdated::Stage(&stage.tag));
+        }
+        let late = job.spec.lacking_parents().find(|parent| self.completion(state, *parent).is_some());
+        let has_changed = |parent: &JobId| self.parent_change(state, *parent, stages, STAGES_MAX) >= Some(chosen_at);
+        late.or_else(|| job.spec.parents().iter().copied().find(has_changed)).map(Outdated::Parent)
+    }
+
+    /// When a parent was replaced, or became outdated. One that was chosen by one of `stages` counts only in that batch.
+    fn parent_change(&mut self, state: &State, id: JobId, stages: &[Stage], depth: usize) -> Option<Timestamp> {
+        let marked = state.batches.replaced.0.get(&id).copied();
+        let Some(parent) = state.job(id) else { return marked };
+        let is_of_stage = stages.iter().any(|stage| parent.spec.tags.iter().any(|tag| **tag == *stage.tag));
+        let left = parent.spec.tags.first().filter(|tag| !is_of_stage && state.batches.has_left(parent, Some(tag)));
+        let left_at = left.and_then(|tag| state.batches.list(parent.source, tag)).map(|list| list.at);
+        marked.max(left_at).max(self.change_before(state, parent, depth))
+    }
+
+    fn change_before(&mut self, state: &State, job: &Job, depth: usize) -> Option<Timestamp> {
+        if job.spec.parents().is_empty() || depth == 0 {
+            return None;
+        } else if let Some(known) = self.changes.get(&job.id) {
+            return *known;
+        }
+        let stages = job.spec.tags.first().map_or(&[][..], |tag| state.stages_of(job, tag));
+        let of_stages = stages.iter().filter_map(|stage| state.stage_change(job, stage)).max();
+        let late = job.spec.lacking_parents().filter_map(|parent| self.completion(state, parent)).max();
+        let parents = job.spec.parents().iter();
+        let of_parents = parents.filter_map(|parent| self.parent_change(state, *parent, stages, depth - 1)).max();
+        *self.changes.entry(job.id).or_insert(of_stages.max(late).max(of_parents))
+    }
+
+    /// The archive does not tell the time without a read, so its jobs count as completed now.
+    fn completion(&self, state: &State, id: JobId) -> Option<Timestamp> {
+        match state.job(id) {
+            Some(job) => job.finished_at.filter(|_| job.state == JobState::Completed),
+            None => (self.has_completed_in_archive)(id).then_some(state.now),
+        }
     }
 }
 
@@ -59,36 +130,10 @@ impl State {
         }
     }
 
-    /// `None` also for a job that has left the batch.
-    pub fn outdated<'a>(&'a self, job: &'a Job, tag: &str) -> Option<Outdated<'a>> {
-        let (stages, index, time) = match self.batches.place(job, tag) {
-            Place::Listed(list, _) => (&*list.stages, list.revision, list.at),
-            Place::Joined => (job.spec.stages(), job.submitted_index, job.submitted_at),
-            Place::Left => return None,
-        };
-        if let Some(stage) = stages.iter().find(|stage| *stage.tag != *tag && self.has_changed(job, stage)) {
-            return Some(Outdated::Stage(&stage.tag));
-        }
-        let is_of_stage =
-            |parent: &&Job| stages.iter().any(|stage| parent.spec.tags.iter().any(|it| **it == *stage.tag));
-        let has_left = |id: &JobId| {
-            let named = self.job(*id).map(AsRef::as_ref).filter(|parent| !is_of_stage(parent));
-            self.batches.is_replaced_since(*id, time) || named.is_some_and(|parent| self.has_left_since(parent, index))
-        };
-        let has_output = |id: &JobId| self.job(*id).is_some_and(|parent| parent.outcome.is_some());
-        let parent = job.spec.output_parents().find(has_left).or_else(|| job.spec.lacking_parents().find(has_output));
-        parent.map(Outdated::Parent)
-    }
-
-    fn has_changed(&self, job: &Job, stage: &Stage) -> bool {
-        let Some(list) = self.batches.list(job.source, &stage.tag) else { return false };
-        list.is_open || (list.revision != stage.revision && list.digest != stage.members)
-    }
-
-    /// Whether an update after this log index has left the job out of the batch of its first tag.
-    fn has_left_since(&self, job: &Job, index: u64) -> bool {
-        let Some(tag) = job.spec.tags.first() else { return false };
-        let is_updated = self.batches.list(job.source, tag).is_some_and(|list| list.revision > index);
-        is_updated && self.batches.has_left(job, Some(tag))
+    /// The time of the last update of a stage whose members are no longer those that the job has noted.
+    fn stage_change(&self, job: &Job, stage: &Stage) -> Option<Timestamp> {
+        let list = self.batches.list(job.source, &stage.tag)?;
+        let differs = list.revision != stage.revision && list.digest != stage.members;
+        if list.is_open { Some(self.now) } else { differs.then_some(list.at) }
     }
 }

@@ -6,10 +6,10 @@ use super::fixture::{bytes, check, complete, fail, job, reread, resident_bytes, 
 use crate::access::ClientId;
 use crate::apply::Position;
 use crate::archive::Retain;
-use crate::batches::{BatchCommand, BatchKey, Entry, LIST_BYTES, Outdated, Stage, digest_of};
+use crate::batches::{BatchCommand, BatchKey, Entry, LIST_BYTES, Outdated, Outdating, Stage, digest_of};
 use crate::calls::{MapSize, Raised};
 use crate::command::Reply;
-use crate::dependencies::OutputsOf;
+use crate::dependencies::{ChildCommand, OutputsOf};
 use crate::extension::JobExtension;
 use crate::feature_level::{OFFERS, PEOPLE};
 use crate::job::{JobSpec, Source};
@@ -82,7 +82,7 @@ fn stage(state: &State, tag: &str, members: &[u8]) -> Stage {
 }
 
 fn outdated<'a>(state: &'a State, number: u8, tag: &str) -> Option<Outdated<'a>> {
-    state.outdated(state.job(job(number)).unwrap(), tag)
+    Outdating::default().of(state, state.job(job(number)).unwrap(), tag)
 }
 
 fn award(number: u8, attempt: u32) -> Command {
@@ -207,21 +207,42 @@ fn a_later_stage_is_outdated_while_the_members_of_an_earlier_one_differ() {
 }
 
 #[test]
-fn a_child_of_a_job_that_was_named_by_its_id_is_outdated_when_that_leaves_its_batch() {
+fn the_descendants_of_a_job_that_was_named_by_its_id_are_outdated_when_that_leaves_its_batch() {
     let outputs = OutputsOf { name: "parts".to_owned(), jobs: [job(1)].into(), is_directory: true };
     let child = vec![JobExtension::After([job(1)].into()), JobExtension::OutputsOf([outputs].into())];
     for is_marked in [false, true] {
         let state = &mut at_level(PEOPLE);
         apply(state, tagged(1, &["first"], vec![])).unwrap();
         apply(state, tagged(2, &["sum"], child.clone())).unwrap();
+        apply(state, tagged(3, &["report"], vec![JobExtension::After([job(2)].into())])).unwrap();
         update(state, "first", &[1]);
-        assert_eq!(outdated(state, 2, "sum"), None);
+        assert_eq!([outdated(state, 2, "sum"), outdated(state, 3, "report")], [None; 2]);
         match is_marked {
             true => drop(apply(state, Command::Replace { job: job(1) })),
             false => update(state, "first", &[]),
         }
         assert_eq!(outdated(state, 2, "sum"), Some(Outdated::Parent(job(1))));
+        assert_eq!(outdated(state, 3, "report"), Some(Outdated::Parent(job(2))));
+        update(state, "report", &[3]);
+        assert_eq!(outdated(state, 3, "report"), None, "an update has chosen it as it is");
     }
+}
+
+#[test]
+fn a_parent_that_completes_after_its_failure_outdates_all_that_ran_without_it() {
+    let state = &mut at_level(PEOPLE);
+    let after = |parent| vec![JobExtension::After([job(parent)].into()), JobExtension::AllowsFailedParents];
+    let release = Command::Child(ChildCommand::Release { job: job(2), outputs: [].into() });
+    let first = [tagged(1, &["a"], vec![]), award(1, 1), fail(job(1), 1, worker(1), false)];
+    for command in first.into_iter().chain([tagged(2, &["b"], after(1)), release, tagged(3, &["c"], after(2))]) {
+        apply(state, command).unwrap();
+    }
+    assert_eq!([outdated(state, 2, "b"), outdated(state, 3, "c")], [None; 2]);
+    for command in [Command::Retry { job: job(1) }, award(1, 2), complete(job(1), 2, worker(1), b"")] {
+        apply(state, command).unwrap();
+    }
+    let expected = [1, 2].map(|parent| Some(Outdated::Parent(job(parent))));
+    assert_eq!([outdated(state, 2, "b"), outdated(state, 3, "c")], expected);
 }
 
 #[test]
