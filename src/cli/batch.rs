@@ -28,6 +28,7 @@ pub(super) struct List {
     client: Option<String>,
     is_own: bool,
     revision: u64,
+    updated_at: String,
     is_unfinished: bool,
     members: usize,
     missing: usize,
@@ -153,14 +154,13 @@ impl Batch {
     /// Says what may be wrong with a batch that has passed the checks.
     pub async fn warn(&self, client: &Client) {
         self.outdated(|_| true).inspect(|sentence| say(&format!("warning: {sentence}")));
-        // The cluster knows only the members that an update has chosen.
-        if self.members.iter().all(|job| job["in_batch"]["name"].is_string()) {
-            return;
-        }
-        if let Some(before) = Coverage::of(client).await.ok().and_then(|coverage| coverage.on_nodes_since) {
+        // The cluster knows only the members that an update has chosen, and none that have joined after it.
+        let are_chosen = self.members.iter().all(|job| job["in_batch"]["name"].is_string());
+        let may_lack = |before: &String| !are_chosen || self.lists.all().iter().any(|list| list.updated_at < *before);
+        if let Some(before) = Coverage::of(client).await.ok().and_then(|it| it.on_nodes_since).filter(may_lack) {
             say(&format!(
                 "warning: jobs that ended before {before} may have been removed, and are then missing from the batch \
-                 {:?}. With `job submit --update`, the cluster knows the members of a batch",
+                 {:?}. The cluster knows only the members that `job submit --update` has chosen",
                 self.tag
             ));
         }

@@ -15,6 +15,9 @@ use super::pages::pages;
 const SHORT_MIN: usize = 6;
 const LISTED_MAX: usize = 5;
 
+/// Among so many jobs with one name, those that have left their batches do not count.
+const NAMESAKES_MAX: usize = 100;
+
 pub fn is_short_job_id(text: &str) -> bool {
     (SHORT_MIN..=32).contains(&text.replace('-', "").len())
         && text.chars().all(|it| it.is_ascii_hexdigit() || it == '-')
@@ -32,7 +35,11 @@ pub async fn job(client: &Client, text: &str) -> Result<String, Failure> {
     let by_id = is_short_job_id(text).then(|| fresh("/jobs").query("id", text));
     // The last one reads the archive, which is slow.
     for call in by_id.into_iter().chain([by_name.clone().query("order", "newest"), by_name]) {
-        let found = pages(client, &call, "jobs", LISTED_MAX).await?.items;
+        let mut found = pages(client, &call, "jobs", NAMESAKES_MAX).await?.items;
+        let is_current = |job: &Value| job["replaced"] != true;
+        if found.len() < NAMESAKES_MAX && found.iter().all(|job| job["name"] == text) && found.iter().any(is_current) {
+            found.retain(is_current);
+        }
         if !found.is_empty() {
             return only("job", text, &found, "id");
         }

@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import until
+from conftest import running, until
 
 
 def write(files):
@@ -135,6 +135,40 @@ def test_a_stage_that_only_waits_for_another_is_outdated_whenever_an_update_woul
     cli(*update, "in", "--tag", first)
     assert "outdated" in cli("job", "wait", "--tag", second, code=4).stderr
     assert "1 of 1 input will run" in cli(*update, "later", "--tag", second, "--after", first).stderr
+
+
+def test_a_parent_that_is_retried_outdates_all_that_ran_without_it_also_from_the_archive(tmp_path):
+    gate, settings = tmp_path / "go", {"CIRO__JOBS__HOT": "16"}
+    write({"a/late": f"test -e {gate}", "b/look": f"ls {gate} || echo missing"})
+    write({f"many/{n}": str(n) for n in range(100)})
+    with running(tmp_path / "net", 1, **settings) as devnet:
+
+        def run(*arguments):
+            command = devnet.command("--node", devnet.urls()[0], "job", *arguments)
+            return subprocess.run(command, capture_output=True, text=True)
+
+        def update(tag, kind, *more):
+            return run("submit", "--update", "--wait", "--exit-is-final", "--tag", tag, "--type", kind, *more)
+
+        later = [("b", "sh", "b", "--after", "a", "--allow-failed-parents"), ("c", "cat", "--input-of", "b")]
+        assert [update(*stage).returncode for stage in [("a", "sh", "a"), *later]] == [5, 0, 0]
+        gate.touch()
+        run("retry", "--tag", "a")
+        assert [run("wait", "--tag", tag).returncode for tag in "abc"] == [0, 4, 4]
+        update("many", "cat", "many")
+        assert run("wait", "--tag", "b").returncode == 4
+        assert all("1 of 1 input will run" in update(*stage).stderr for stage in later)
+        run("result", "--tag", "c", "--output-dir", "out")
+    assert contents("out") == {"look": f"{gate}\n"}
+
+
+def test_a_name_means_the_current_member_and_a_batch_is_not_made_from_itself(cli, tmp_path):
+    update, name = ["job", "submit", "--type", "cat", "--update", "--wait", "--tag", tmp_path.name], tmp_path.name + "m"
+    for text in ["old", "new"]:
+        write({name: text})
+        cli(*update, name)
+    assert cli("job", "result", name).stdout == "new"
+    assert "from its own results" in cli(*update, "--input-of", tmp_path.name, code=2).stderr
 
 
 def test_an_interrupted_update_is_finished_by_the_same_command(cli, devnet, tmp_path):

@@ -50,6 +50,10 @@ pub(super) async fn run(
     let mut inputs = named_inputs(args, &spec, sources)?;
     let members = Members::read(client, &tag, Fields::of(remote)).await?;
     let (module, attachments) = (args.module.read()?, args.resolve(&mut spec, client).await?);
+    if spec.get("stages").and_then(Value::as_array).is_some_and(|all| all.iter().any(|stage| stage["tag"] == *tag)) {
+        let failure = Failure::usage(format!("the batch {tag:?} would be made from its own results"));
+        return Err(failure.hint("give each stage a --tag of its own"));
+    }
     let sender = Sender::new(client, &spec, module.as_ref(), &attachments, false);
     reuse::choose(&mut inputs, &members, &sender, client).await?;
     say_plan(&inputs, &members.jobs);
