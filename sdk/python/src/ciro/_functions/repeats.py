@@ -62,7 +62,7 @@ async def after(transport: Transport, key: str, total: int, likely: Sequence[lis
     """
     first = await find_map(transport, key_of_repeat(key))
     mark = await _mark_of(transport, first, likely)
-    if mark and mark.positions and mark.total == total:
+    if mark and mark.positions and mark.total <= total:
         return Repeat(first, mark.positions, mark.size)
     for positions in likely:
         if (found := await find_map(transport, _key_by_positions(key, positions))).ids:
