@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks and tests the Python package in sdk/python. Installs the tools for that into the cache.
 #
-#   scripts/python.sh check               ruff on source, tests and examples; mypy --strict on source and examples
+#   scripts/python.sh check               ruff on source, tests, examples and the soak; mypy --strict on all but the tests
 #   scripts/python.sh test [OPTION...]    pytest with these options, against development networks; without -k, the examples too
 #   scripts/python.sh newest              the quick tests with the newest dependencies that pip resolves
 #   scripts/python.sh install             installs the directory, a wheel and a git URL, each into a new environment
@@ -38,6 +38,10 @@ check() {
   "${mypy[@]}" src --exclude on_worker
   (cd src/ciro/_functions/on_worker && "${mypy[@]}" --config-file "$SDK/pyproject.toml" --explicit-package-bases ciro_runner.py stand_in.py)
   for example in "${examples[@]}"; do MYPYPATH=src "${mypy[@]}" "$example"; done
+  MYPYPATH=src "${mypy[@]}" "$ROOT/tests/soak"
+  cd "$ROOT/tests/soak"
+  ruff check --no-cache --config "$SDK/pyproject.toml" .
+  ruff format --no-cache --check --config "$SDK/pyproject.toml" .
 }
 
 newest() {
