@@ -158,6 +158,8 @@ impl Children {
             match child.verdict(state_of) {
                 Verdict::Wait => self.blockers.extend(next_blocker(child, 0, state_of).map(|blocker| (id, blocker))),
                 verdict @ Verdict::Fail(..) => portion.fail_with_descendants(state, child, verdict),
+                // An update has submitted another job for the same work.
+                Verdict::Retry if state.batches().has_left(child, None) => {}
                 verdict => portion.due.push((Arc::clone(child), verdict)),
             }
         }
