@@ -13,7 +13,7 @@ use ciro_domain::plural::counted;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::client::{Client, fresh};
+use super::client::{Client, fresh, job_path};
 use super::coverage::Coverage;
 use super::error::{Failure, Kind, printable};
 use super::job_list::{self, Fields};
@@ -80,6 +80,19 @@ pub(super) fn name_of(job: &Value) -> Option<&str> {
     job["in_batch"]["name"].as_str().or(job["name"].as_str()).filter(|name| !name.is_empty())
 }
 
+/// For a parent that is named by itself. That may be meant, so it is no error.
+pub(super) async fn warn_if_stale(client: &Client, id: &str) {
+    let Ok(job) = client.call(&fresh(&job_path(id))).await else { return };
+    let Some(tag) = job.body["tags"][0].as_str() else { return };
+    let Ok(list) = client.call(&fresh("/jobs").query("tag", tag).query("id", id)).await else { return };
+    let member = &list.body["jobs"][0];
+    let outdated =
+        member["in_batch"]["outdated"].as_str().map(|why| format!("is outdated, because {}", printable(why)));
+    if let Some(what) = outdated.or((member["replaced"] == true).then(|| "has left its batch".to_owned())) {
+        say(&format!("warning: the parent {id} {what}. For a current one, first update the batch {tag:?}"));
+    }
+}
+
 /// The first of these names, for a message.
 pub(super) fn first_names(names: &[impl AsRef<str>], count: usize) -> String {
     let shown: Vec<String> = names.iter().take(NAMED_MAX).map(|name| printable(name.as_ref())).collect();
@@ -124,7 +137,7 @@ impl Batch {
         // A job may also have a wider tag, such as that of a project, which no update is meant for.
         let is_own = |job: &Value| job["tags"][0] == *self.tag || job["in_batch"]["name"].is_string();
         let Some(sentence) = self.outdated(is_own) else { return Ok(()) };
-        let hint = format!("update each later stage in its order: {}", self.update_command());
+        let hint = format!("update each outdated stage in its order, and last this one: {}", self.update_command());
         Err(Failure::new(Kind::Refused, sentence).hint(hint))
     }
 

@@ -75,15 +75,29 @@ fn warn_of_former_files(batch: &Batch, current: &[Result<PathBuf, Failure>], dir
     let in_use: BTreeSet<&Path> = current.iter().flatten().flat_map(|path| path.ancestors()).collect();
     let is_left = |name: &String| !in_use.contains(Path::new(name)) && directory.join(name).symlink_metadata().is_ok();
     let names = batch.former_names().into_iter().filter(|name| is_safe(name)).map(str::to_owned);
-    let with_ids = batch.former.iter().chain(&batch.members).flat_map(|job| {
-        let id = output::cell(&job["id"]);
-        job["name"].as_str().filter(|name| is_safe(name)).map(|name| format!("{name}.{id}")).into_iter().chain([id])
-    });
-    let left: Vec<String> = names.chain(with_ids.filter(|name| is_safe(name))).filter(is_left).collect();
+    let left: Vec<String> = names.chain(files_with_ids(batch, directory)).filter(is_left).collect();
     if !left.is_empty() {
         let (directory, names) = (directory.display(), batch::first_names(&left, left.len()));
         output::say(&format!("warning: these files in {directory} belong to former members of the batch: {names}"));
     }
+}
+
+/// The files whose names end with the id of a job. It may have had any name of the batch when it was saved.
+fn files_with_ids(batch: &Batch, directory: &Path) -> BTreeSet<String> {
+    let ids: BTreeSet<&str> = batch.former.iter().chain(&batch.members).filter_map(|job| job["id"].as_str()).collect();
+    let names = batch.former_names().into_iter().chain(batch.members.iter().filter_map(name_of));
+    let parents = names.filter(|name| is_safe(name)).filter_map(|name| Path::new(name).parent());
+    let parents: BTreeSet<&Path> = parents.chain([Path::new("")]).collect();
+    let mut found = BTreeSet::new();
+    for parent in parents {
+        for entry in std::fs::read_dir(directory.join(parent)).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.rsplit('.').next().is_some_and(|id| ids.contains(id)) {
+                found.insert(parent.join(name).to_string_lossy().into_owned());
+            }
+        }
+    }
+    found
 }
 
 async fn save_each(

@@ -162,6 +162,35 @@ def test_a_parent_that_is_retried_outdates_all_that_ran_without_it_also_from_the
     assert contents("out") == {"look": f"{gate}\n"}
 
 
+def test_a_retried_parent_revives_only_the_child_that_is_a_member(cli, tmp_path):
+    first, second, gate = f"{tmp_path.name}-1", f"{tmp_path.name}-2", tmp_path / "go"
+    update = ["job", "submit", "--update", "--wait", "--exit-is-final"]
+    write({"in/a": f"test -e {gate}"})
+    cli(*update, "--type", "sh", "in", "--tag", first, code=5)
+    for _ in range(3):
+        cli(*update, "--type", "cat", "--input-of", first, "--tag", second, code=5)
+    gate.touch()
+    cli("job", "retry", "--tag", first)
+    until(lambda: any(job["state"] == "completed" for job in jobs_of(cli, second)))
+    cli("job", "wait", "--tag", second)
+    assert sorted(job["state"] for job in jobs_of(cli, second)) == ["completed", "failed", "failed"]
+
+
+def test_a_submission_warns_of_a_single_parent_that_is_not_current(cli, tmp_path):
+    first, second = f"{tmp_path.name}-1", f"{tmp_path.name}-2"
+    update = ["job", "submit", "--type", "cat", "--update"]
+    write({"in/a": "old"})
+    parent = cli(*update, "in", "--tag", first).stdout.split()[0]
+    child = cli(*update, "--input-of", first, "--tag", second).stdout.split()[0]
+    cli("job", "wait", "--tag", second)
+    use = ["job", "submit", "--type", "sh", "--payload", "true"]
+    assert "warning" not in cli(*use, "--output-of", f"m={child}").stderr
+    write({"in/a": "new"})
+    cli(*update, "in", "--tag", first)
+    assert f"the parent {child} is outdated" in cli(*use, "--output-of", f"m={child}").stderr
+    assert f"the parent {parent} has left its batch" in cli(*use, "--after", parent).stderr
+
+
 def test_a_name_means_the_current_member_and_a_batch_is_not_made_from_itself(cli, tmp_path):
     update, name = ["job", "submit", "--type", "cat", "--update", "--wait", "--tag", tmp_path.name], tmp_path.name + "m"
     for text in ["old", "new"]:

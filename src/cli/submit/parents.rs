@@ -7,7 +7,7 @@ use ciro_domain::batches::STAGES_MAX;
 use ciro_domain::files::is_attachment_name;
 use serde_json::{Map, Value, json};
 
-use crate::batch::{Batch, name_of};
+use crate::batch::{Batch, name_of, warn_if_stale};
 use crate::client::Client;
 use crate::error::{Failure, printable};
 use crate::files::Source;
@@ -15,6 +15,9 @@ use crate::job_list::Fields;
 use crate::names;
 use crate::output::{cell, say};
 use crate::upload::Content;
+
+/// Of the parents that an option names one by one, so many are checked for being current.
+const CHECKED_MAX: usize = 16;
 
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "parents")]
@@ -95,7 +98,9 @@ impl Args {
             super::append(spec, "after", json!(id))?;
         }
         for (name, id) in &self.output_of {
-            super::append(spec, "files", json!({"name": name, "output_of": names::job(client, id).await?}))?;
+            let id = names::job(client, id).await?;
+            warn_if_stale(client, &id).await;
+            super::append(spec, "files", json!({"name": name, "output_of": id}))?;
         }
         let (mut directories, mut contents) = (BTreeMap::<&str, Vec<Jobs>>::new(), vec![]);
         for (name, jobs) in &self.outputs_of {
@@ -118,22 +123,28 @@ impl Args {
 
 /// Notes the stages in `spec` from which tags take their jobs.
 async fn resolve(all: &[Jobs], spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Parent>, Failure> {
-    let mut parents = vec![];
+    let (mut parents, mut singles) = (vec![], vec![]);
     for jobs in all {
-        match jobs {
-            Jobs::Ids(ids) => parents.extend(ids.iter().map(|id| (id.clone(), None))),
+        let single = match jobs {
+            Jobs::Ids(ids) => ids.iter().map(|id| (id.clone(), None)).collect(),
             Jobs::Tag(text) => match Batch::read(client, text, Fields::Used).await {
                 Ok(batch) if !batch.is_unknown() => {
                     let batch = batch.whole(client).await?;
                     note_stages(spec, batch.stages());
                     parents.extend(by_name(text, &batch));
+                    continue;
                 }
                 // A text that is no tag may be short ids, or a name.
-                Ok(_) => parents.extend(named(text, client).await?),
-                Err(too_long) if too_long.has_code("invalid_parameter") => parents.extend(named(text, client).await?),
+                Ok(_) => named(text, client).await?,
+                Err(too_long) if too_long.has_code("invalid_parameter") => named(text, client).await?,
                 Err(failure) => return Err(failure),
             },
-        }
+        };
+        singles.extend(single.iter().map(|(id, _)| id.clone()));
+        parents.extend(single);
+    }
+    for id in singles.iter().take(CHECKED_MAX) {
+        warn_if_stale(client, id).await;
     }
     Ok(parents)
 }
