@@ -194,3 +194,22 @@ def test_without_the_label_an_unknown_number_of_calls_is_named(devnet, work, key
         assert len(other.calls(f"{key} whole")) == 6 and "wrong positions" not in caplog.text
         other.calls(key)
     assert "wrong positions" in caplog.text
+
+
+@pytest.mark.parametrize(("batch", "items"), [(1, [1, 2, 3, 4]), (2, [1, 3, 4, 5, 6, 7])])
+def test_a_map_that_is_refused_runs_nothing_and_leaves_the_results_of_its_key(ciro, work, key, batch, items):
+    assert list(work.map([1, 3, 4], key=key, batch=batch)) == [10, 30, 40]
+    with pytest.raises(ApiError, match="differs"):
+        work.map(items, key=key, batch=batch)
+    assert (list(ciro.calls(key)), ran()) == ([10, 30, 40], [1, 3, 4])
+
+
+def test_a_repeat_counts_for_a_longer_map_and_a_shorter_one_repeats_nothing(work, key):
+    Path("fail-1").touch()
+    work.map(range(4), key=key, batch=2).jobs.wait()
+    Path("fail-1").unlink()
+    assert work.repeat_failed(range(4), key=key, batch=2) == [0, 10, 20, 30]
+    with pytest.raises(CiroError, match="only 2 of the 4 calls"):
+        work.map(range(2), key=key, batch=2).repeat_failed()
+    assert work.map(range(6), key=key, batch=2).repeat_failed() == [0, 10, 20, 30, 40, 50]
+    assert ran() == [0, 1, 1, 2, 3, 4, 5]

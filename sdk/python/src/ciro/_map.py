@@ -88,6 +88,8 @@ class Mapper:
         self._size: MapSize | None = None
         # The inputs whose batches have been sent, and the refusal of the first one whose job is removed.
         self._sent = 0
+        # The number of jobs that the key had before, once that was asked.
+        self._existing: int | None = None if key else 0
         self._removed: ApiError | None = None
 
     def label(self, key: str | None, size: MapSize | None) -> None:
@@ -151,7 +153,19 @@ class Mapper:
                 except ApiError as error:
                     await self._raise_or_postpone(error)
         elif batch:
-            await self._submit(batch, start, 0)
+            # A node accepts each line by itself, so the known ones go first: after a conflict nothing new may run.
+            known = min(max(await self._count_existing() - start, 0), len(batch)) if len(batch) > 1 else 0
+            for first, lines in [(0, batch[:known]), (known, batch[known:])]:
+                if lines:
+                    await self._submit(lines, start, first)
+
+    async def _count_existing(self) -> int:
+        if self._existing is None:
+            self._existing = 0
+            # Nodes of the first releases cannot look for a key.
+            with contextlib.suppress(ApiError):
+                self._existing = len((await find_map(self._transport, self.key)).ids)
+        return self._existing
 
     async def _raise_or_postpone(self, error: ApiError) -> None:
         """A map that was interrupted submits its remaining inputs, although retention has removed earlier jobs."""

@@ -13,7 +13,7 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from .._errors import ApiError, VerificationError
+from .._errors import ApiError, CiroError, VerificationError
 from .._keyed import Keyed, find_map, key_of_repeat, repeats_of, submission_of
 from .._results import Download
 from .._transport import Transport, log
@@ -62,7 +62,10 @@ async def after(transport: Transport, key: str, total: int, likely: Sequence[lis
     """
     first = await find_map(transport, key_of_repeat(key))
     mark = await _mark_of(transport, first, likely)
-    if mark and mark.positions and mark.total <= total:
+    if mark and mark.total > total:
+        detail = f"these are only {total} of the {mark.total} calls of the map, which has been repeated already"
+        raise CiroError("other_arguments", detail, "Pass all its items in their order, also those that succeeded.")
+    if mark and mark.positions:
         return Repeat(first, mark.positions, mark.size)
     for positions in likely:
         if (found := await find_map(transport, _key_by_positions(key, positions))).ids:
