@@ -50,8 +50,9 @@ READ = {
     ],
     "Exposure": ["price", "timeout_secs"],
     "JobStatus": ["id", "state", "applied_index"],
-    "KeyedJobs": ["ids"],
+    "KeyedJobs": ["ids", "all_ids", "removed_ids"],
     "LogPart": ["data", "offset", "next_offset", "size", "ended"],
+    "MapSize": ["calls", "per_job"],
     "OutputRef": ["size"],
     "Problem": ["code", "detail", "hint", "field"],
     "Statement": ["client", "month", "is_final", "currency", "opening", "entries", "spent", "closing"],
@@ -65,6 +66,8 @@ WRITTEN = {
         "payload",
         "input",
         "input_of",
+        "map",
+        "map_size",
         *ciro.JobOptions.__annotations__.keys() - {"exclude", "save_every", "save_grace"},
     ],
 }
@@ -88,7 +91,8 @@ def test_the_api_has_every_field_that_the_package_uses(api):
     schemas = api["components"]["schemas"]
     for name, fields in [*READ.items(), *WRITTEN.items()]:
         assert set(fields) <= set(schemas[name]["properties"]), name
-    assert set(WRITTEN["Submission"]) == set(schemas["Submission"]["properties"]), "JobOptions lacks a field"
+    # Only the command line takes parents from a tag, so only it notes their stages.
+    assert {*WRITTEN["Submission"], "stages"} == set(schemas["Submission"]["properties"]), "JobOptions lacks a field"
     reads = [node for node in source_nodes() if isinstance(node, ast.Subscript) and isinstance(node.ctx, ast.Load)]
     keys = {node.slice.value for node in reads if isinstance(getattr(node.slice, "value", None), str)}
     assert set(filter(str.islower, keys)) <= NOT_DESCRIBED.union(*READ.values()), "READ lacks a field"

@@ -22,7 +22,7 @@ def devnet(tmp_path_factory):
 @pytest.mark.parametrize("keep_warm", [0, 30])
 def test_the_log_has_the_traceback_without_secrets_and_python_does_not_print_it(ciro, cli, capsys, keep_warm):
     def parse(row):
-        print("reading", row, end="", flush=True)
+        print(f"reading {row}", end="", flush=True)
         if row == "bad":
             raise ValueError(f"bad row\rfor {os.environ['PASSWORD']}")
 
