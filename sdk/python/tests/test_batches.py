@@ -180,8 +180,9 @@ def test_a_submission_warns_of_a_single_parent_that_is_not_current(cli, tmp_path
     first, second = f"{tmp_path.name}-1", f"{tmp_path.name}-2"
     update = ["job", "submit", "--type", "cat", "--update"]
     write({"in/a": "old"})
-    parent = cli(*update, "in", "--tag", first).stdout.split()[0]
-    child = cli(*update, "--input-of", first, "--tag", second).stdout.split()[0]
+    cli(*update, "in", "--tag", first)
+    cli(*update, "--input-of", first, "--tag", second)
+    parent, child = (jobs_of(cli, tag)[0]["id"] for tag in [first, second])
     cli("job", "wait", "--tag", second)
     use = ["job", "submit", "--type", "sh", "--payload", "true"]
     assert "warning" not in cli(*use, "--output-of", f"m={child}").stderr

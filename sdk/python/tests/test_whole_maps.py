@@ -1,6 +1,7 @@
 """A map that is found by its key has each call at its position, or says why it has not."""
 
 import pickle
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -21,8 +22,8 @@ def devnet(tmp_path_factory):
 
 
 @pytest.fixture
-def key(tmp_path):
-    return str(tmp_path)
+def key():
+    return uuid.uuid4().hex
 
 
 @pytest.fixture
