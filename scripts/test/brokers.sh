@@ -46,7 +46,7 @@ brokers_fail_under_load() {
   local producer status=0
   numbered_records | kcat -P -b "$BROKERS" -t ciro.jobs -E -X acks=all -X sticky.partitioning.linger.ms=0 2>"$SITE/kcat.log" &
   producer=$!
-  within 180 'the first results arrive' has_results 10 && each lose_broker 1 2 3 || status=1
+  within 180 'the first results arrive' has_results 10 && serve arrivals note_arrivals && each lose_broker 1 2 3 || status=1
   touch "$SITE/enough"
   wait "$producer" || { tail_of_log "$SITE/kcat.log"; return 1; }
   return "$status"
@@ -69,13 +69,27 @@ has_results() { [ "$(records_in ciro.results %k | wc -l)" -ge "$1" ]; }
 
 # lose_broker NUMBER: it returns only after records that were sent during its absence have their results.
 lose_broker() {
-  local sent
+  local sent killed=$EPOCHSECONDS election
   step "broker $1 is killed"
   signal_process KILL "$SITE/broker-$1/pid" || return
   sent=$(wc -l <"$SITE/sent")
   serve status watch_kafka_status
-  within 300 'results arrive from two brokers' has_results $((sent + 100)) && signal_process KILL "$SITE/status.pid" &&
+  within 300 'the other brokers lead all partitions' leads_nothing "$1" && election=$((EPOCHSECONDS - killed)) &&
+    within 300 'results arrive from two brokers' has_results $((sent + 100)) && signal_process KILL "$SITE/status.pid" &&
+    say "the brokers' election took $election s, and the longest pause of results $(longest_pause_since "$killed") s" &&
     start_broker "$1" && within 180 'all replicas have caught up' replicas_are_in_sync
+}
+
+leads_nothing() { kcat -L -J -m 2 -b "$BROKERS" 2>/dev/null | jq -e "[.topics[].partitions[].leader] | all(. > 0 and . != $1)"; }
+
+# Prints the second in which each result becomes readable.
+note_arrivals() {
+  kcat -C -u -b "$BROKERS" -t ciro.results -X isolation.level=read_committed -f '\n' -E -q 2>/dev/null |
+    while read -r; do say "$EPOCHSECONDS"; done
+}
+
+longest_pause_since() {
+  awk -v last="$1" '$1 >= last { if ($1 - last > most) most = $1 - last; last = $1 } END { print most + 0 }' "$SITE/arrivals.log"
 }
 
 watch_kafka_status() {
