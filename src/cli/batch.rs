@@ -22,7 +22,7 @@ use super::output::say;
 /// Names that one message lists.
 const NAMED_MAX: usize = 20;
 
-/// What the last update of one client has left. See `GET /batches`.
+/// The result of one client's last update. See `GET /batches`.
 #[derive(Deserialize)]
 pub(super) struct List {
     client: Option<String>,
@@ -61,7 +61,7 @@ impl Lists {
         lists.map(|lists| Self(Some(lists))).map_err(|error| Failure::because("read the answer", &error))
     }
 
-    /// That of the caller's list, or 0. `None` if the cluster keeps no lists.
+    /// The revision of the caller's list, or 0. `None` if the cluster keeps no lists.
     pub fn revision(&self) -> Option<u64> {
         self.0.as_ref().map(|lists| lists.iter().find(|list| list.is_own).map_or(0, |list| list.revision))
     }

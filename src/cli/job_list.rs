@@ -29,7 +29,7 @@ pub(super) const COLUMNS: &[(&str, &str)] = &[
 /// The name and the value of the filter that selects a group of jobs.
 pub(super) type Group<'a> = (&'static str, &'a str);
 
-/// What is kept of each job.
+/// The fields that are kept of each job.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fields {
     All,

@@ -1,4 +1,4 @@
-//! What a list of jobs with one tag says about their places in that batch.
+//! The place of each job in its batch, as a list with one tag shows it.
 
 use ciro_consensus as consensus;
 use ciro_domain::batches::{Outdated, Outdating, Place};

@@ -1,6 +1,6 @@
 //! `job submit --update`: brings the batch of a tag up to date with the inputs and the options.
 //!
-//! It finds the earlier jobs that fit, submits the others, and then stores the list of members in the cluster. Nothing
+//! An update finds the earlier jobs that fit, submits the others, and stores the members in the cluster. Nothing
 //! is stored on this machine, so the command can be repeated anywhere.
 //!
 //! Invariants

@@ -17,7 +17,7 @@ use crate::submit::sender::{Item, Sender};
 pub(super) struct Keys<'a> {
     sender: &'a Sender<'a>,
     client: &'a Client,
-    /// What all keys of the update have in common.
+    /// The text that all keys of the update have in common.
     base: String,
     /// The jobs that the update has seen. Each is either used already, or does not fit.
     seen: BTreeSet<&'a str>,
