@@ -91,8 +91,8 @@ class Batch:
         return max([self.unfinished, *(origin.staleness() for origin in self.origins)])
 
     def refusal(self):
-        has_lost_a_member = self.updates and len(self.kept()) < len(self.members)
-        return Refusal.MUST if has_lost_a_member else self.staleness()
+        """The cluster knows only the members that an update has chosen. The loss of another one gets a warning."""
+        return self.staleness() if all(job.is_kept for job in self.chosen) else Refusal.MUST
 
     def files(self):
         """Returns the job of each file that `job result` writes. The newest of a name gets that name."""
@@ -111,6 +111,10 @@ class Origin:
         self.source, self.members = source, source.kept()
         self.updates, self.changes, self.refusal = source.updates, source.changes, source.refusal()
         self.jobs = []
+
+    def may_have_missed_a_parent(self, is_refused):
+        lost = self.members.keys() - self.source.kept().keys()
+        return bool(lost if is_refused else lost - self.source.chosen.keys())
 
     def staleness(self):
         if self.source.updates > self.updates and self.source.chosen != self.members:
@@ -242,7 +246,8 @@ class Model:
         batch.note(origin, members)
         for job in leaving:
             is_needed = any(job in other.members for other in self.batches.values())
-            if job.name and not is_needed and job.state not in ["completed", "failed"] and not job.cancellation:
+            is_of_its_kind = job.name or None in members.values()
+            if is_of_its_kind and not is_needed and job.state not in ["completed", "failed"] and not job.cancellation:
                 job.cancellation = cancellation
 
     def interrupt(self, step, members, origin, new):

@@ -164,7 +164,7 @@ class User:
         listed = self.observe()
         count = len(listed.keys() - self.model.jobs.keys())
         self.diary.append(f"    exit code {self.last.returncode}, new jobs: {count}")
-        if origin and origin.source.kept() != origin.members and (self.last.returncode or not origin.updates):
+        if origin and origin.may_have_missed_a_parent(is_refused=self.last.returncode != 0):
             self.begin_later_stages_again()
         elif origin and not is_interrupted and not self.has_read(self.last, origin):
             assert not count, "a command that is refused has submitted jobs"
@@ -235,7 +235,7 @@ class User:
         if not read.members and not read.updates and "no job has" in error_of(done):
             return False
         assert read.refusal != Refusal.MUST, f"the batch is incomplete or outdated, and is read: {read.source.members}"
-        if not read.updates and len(read.members) < len(read.source.members):
+        if len(read.members) < len(read.source.members):
             assert REMOVED in done.stderr, "there is no warning of removed jobs"
         if read.source is self.model.batches["report"] and self.model.has_outdated_report():
             assert re.search(rf"warning: .*{self.tags['first']}", done.stderr), "there is no warning of old parents"
