@@ -1,7 +1,8 @@
 //! Reads the answer of a model in parts of any size, and decides whether it is whole.
 //!
-//! A stream is whole if it has a `finish_reason` or its API's last event, and no error event. Any other answer is whole if
-//! it is a JSON object with `choices`, `data` or `output`. Workers, and the nodes that check them, use the same rules.
+//! A stream is whole if it has a `finish_reason` for each choice or its API's last event, and no error event. Any other
+//! answer is whole if it is a JSON object with `choices`, `data` or `output` that the server has not broken off. Workers,
+//! and the nodes that check them, use the same rules.
 //!
 //! Invariants
 //!
@@ -24,7 +25,8 @@ pub const ANSWER_MAX: usize = 128 << 20;
 pub const MARKER_TOKENS: u32 = 32;
 
 /// The keys of generated text.
-const TEXT_KEYS: [&str; 7] = ["content", "text", "reasoning", "reasoning_content", "refusal", "arguments", "name"];
+const TEXT_KEYS: [&str; 8] =
+    ["content", "text", "reasoning", "reasoning_content", "refusal", "arguments", "input", "name"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -91,7 +93,9 @@ struct Findings {
     /// A choice has any text, such as a role. LiteLLM sends its usage with an empty one.
     has_choice: bool,
     has_error: bool,
-    is_finished: bool,
+    /// The highest index of a choice, and the number of `finish_reason`s.
+    last_choice: u32,
+    finished: u32,
     is_last: bool,
 }
 
@@ -195,7 +199,7 @@ impl Reader {
             None => return Err(Flaw::Malformed("the server's answer is empty")),
             Some(true) => {
                 self.note_object();
-                "the server's answer is no JSON object with choices, data or output"
+                "the server's answer is no JSON object with choices, data or output, or was broken off"
             }
             Some(false) => {
                 // Some servers omit the empty line after the last event.
@@ -205,11 +209,13 @@ impl Reader {
             }
         };
         let total = self.total;
-        let is_whole = if self.is_json == Some(true) { total.has_results } else { total.is_finished || total.is_last };
-        let output = total.output_tokens.unwrap_or(self.estimate()).min(total.text_bytes.saturating_add(MARKER_TOKENS));
+        let is_whole = if self.is_json == Some(true) { total.is_whole_object() } else { total.is_whole_stream() };
+        // Some servers send zeros if they have not counted.
+        let [input, output] = [total.input_tokens, total.output_tokens].map(|count| count.filter(|count| *count > 0));
+        let output = output.unwrap_or(self.estimate()).min(total.text_bytes.saturating_add(MARKER_TOKENS));
         match self.flaw {
             Some(flaw) => Err(flaw),
-            None if is_whole => Ok(Usage { input: total.input_tokens, output }),
+            None if is_whole => Ok(Usage { input, output }),
             None => Err(Flaw::Malformed(why)),
         }
     }
@@ -243,7 +249,10 @@ impl Findings {
                 self.has_error = true
             }
             (("choices", "finish_reason"), Value::Text("error" | "abort")) => self.has_error = true,
-            (("choices", "finish_reason"), _) => self.is_finished = true,
+            (("choices", "finish_reason"), _) => self.finished = self.finished.saturating_add(1),
+            (("choices", "index"), Value::Number(index)) if keys.len() == 2 => {
+                self.last_choice = self.last_choice.max(index)
+            }
             (("type", _), Value::Text("response.completed" | "response.incomplete")) => self.is_last = true,
             ((_, "prompt_tokens" | "input_tokens"), Value::Number(count)) if is_usage => {
                 self.input_tokens = Some(count)
@@ -266,8 +275,19 @@ impl Findings {
         self.text_bytes = self.text_bytes.saturating_add(event.text_bytes);
         self.input_tokens = event.input_tokens.or(self.input_tokens);
         self.output_tokens = event.output_tokens.or(self.output_tokens);
-        self.is_finished |= event.is_finished;
+        self.last_choice = self.last_choice.max(event.last_choice);
+        self.finished = self.finished.saturating_add(event.finished);
         self.is_last |= event.is_last;
+    }
+
+    fn is_whole_stream(self) -> bool {
+        self.is_last || self.finished > self.last_choice
+    }
+
+    /// If Ollama breaks off an answer, that has no `finish_reason`, and a usage of zeros.
+    fn is_whole_object(self) -> bool {
+        let is_broken_off = self.has_choice && self.finished == 0 && self.input_tokens == Some(0);
+        self.has_results && !is_broken_off
     }
 
     fn event(self) -> Event {

@@ -35,7 +35,8 @@ pub struct Demand {
     pub urls: Vec<String>,
     /// A key that refers to something which the server has stored.
     pub stored_state: Option<&'static str>,
-    /// The fields below the top level that a worker may refuse. Any URL of a video or a sound is `video_url` or `audio_url`.
+    /// The fields below the top level that a worker may refuse. Any URL of a video, a sound or a file is
+    /// `video_url`, `audio_url` or `file_url`.
     pub nested_fields: BTreeSet<&'static str>,
     /// Without the bytes of images.
     bytes: usize,
@@ -109,14 +110,15 @@ impl Demand {
     fn note_text(&mut self, keys: &[String], text: &str) {
         let (first, key) = json::ends(keys);
         let (key, is_inline) = (key.to_ascii_lowercase(), text.starts_with("data:"));
-        if matches!(first, "messages" | "input") && key.ends_with("url") && keys.iter().any(|key| key == "image_url") {
+        let is_image = key == "image" || (key.ends_with("url") && keys.iter().any(|key| key == "image_url"));
+        if matches!(first, "messages" | "input") && is_image {
             self.images += 1;
             self.bytes -= if is_inline { text.len().min(self.bytes) } else { 0 };
         }
         let is_url = (key.ends_with("url") || key.ends_with("data")) && text.contains(':');
         let is_path = is_medium(keys) && !text.is_empty() && !is_bare_base64(text);
         if (is_url || is_path) && !is_inline {
-            self.nested_fields.extend(timed_medium(keys));
+            self.nested_fields.extend(unbounded_medium(keys));
             self.urls.extend((self.urls.len() <= URLS_MAX).then(|| text.to_owned()));
         }
     }
@@ -135,10 +137,11 @@ fn nested_field(keys: &[String]) -> Option<&'static str> {
     Some("max_dynamic_patch").filter(|name| key.eq_ignore_ascii_case(name) && is_in_part(keys))
 }
 
-/// The tokens of a video or a sound depend on its duration, which its URL does not tell.
-fn timed_medium(keys: &[String]) -> Option<&'static str> {
+/// The tokens of a video, a sound or a document depend on its length, which its URL does not tell.
+fn unbounded_medium(keys: &[String]) -> Option<&'static str> {
     let is_below = |word: &str| is_in_part(keys) && keys.iter().any(|key| key.to_ascii_lowercase().contains(word));
-    [("video", "video_url"), ("audio", "audio_url")].into_iter().find(|(word, _)| is_below(word)).map(|(_, name)| name)
+    let names = [("video", "video_url"), ("audio", "audio_url"), ("file", "file_url")];
+    names.into_iter().find(|(word, _)| is_below(word)).map(|(_, name)| name)
 }
 
 fn is_medium(keys: &[String]) -> bool {
@@ -189,6 +192,16 @@ mod tests {
         let rest = u32::try_from(with("").to_string().len()).unwrap();
         let limits = demand(&with(&format!("data:image/png;base64,{}", "A".repeat(99_999)))).limits(ModelPath::Chat);
         assert_eq!(limits.input, rest + IMAGE_TOKENS + TEMPLATE_TOKENS);
+        let bare = demand(&json!({"messages": [{"content": [{"type": "image", "image": "http://a"}]}]}));
+        assert!(bare.limits(ModelPath::Chat).input > IMAGE_TOKENS);
+    }
+
+    #[test]
+    fn the_url_of_a_file_is_noted_and_that_of_a_citation_is_not() {
+        let noted = |part| Vec::from_iter(demand(&json!({"input": [{"content": [part]}]})).nested_fields);
+        assert_eq!(noted(json!({"type": "input_file", "file_url": "http://a"})), ["file_url"]);
+        assert!(noted(json!({"file_data": "data:application/pdf;base64,AA"})).is_empty());
+        assert!(noted(json!({"annotations": [{"url": "http://a"}]})).is_empty());
     }
 
     #[test]

@@ -22,6 +22,7 @@ fn code_of(answer: &str) -> &'static str {
 #[test]
 fn only_an_answer_with_an_end_and_without_an_error_is_whole() {
     let delta = r#"{"type": "response.output_text.delta", "delta": "sky"}"#;
+    let second = r#"{"choices": [{"index": 1, "delta": {"content": "sky"}}]}"#;
     let cases = [
         (stream(&[ROLE, TOKEN, FINISH]), "whole"),
         (format!(": ping\n\n{}data: [DONE]", stream(&[TOKEN])), "whole"),
@@ -36,6 +37,13 @@ fn only_an_answer_with_an_end_and_without_an_error_is_whole() {
         (stream(&[r#"{"choices": [{"finish_reason": "abort"}]}"#, DONE]), HTTP_STATUS),
         (r#"{"choices": [], "error": "no"}"#.to_owned(), HTTP_STATUS),
         (stream(&[TOKEN, ROLE]), BAD_ANSWER),
+        (stream(&[second, FINISH]), BAD_ANSWER),
+        (stream(&[second, FINISH, &FINISH.replace("\"delta", "\"index\": 1, \"delta")]), "whole"),
+        (stream(&[r#"{"choices": [{"delta": {"tool_calls": [{"index": 1}]}}]}"#, FINISH]), "whole"),
+        (
+            r#"{"choices": [{"text": "a", "finish_reason": null}], "usage": {"prompt_tokens": 0}}"#.to_owned(),
+            BAD_ANSWER,
+        ),
         (String::new(), BAD_ANSWER),
         (": ping\n\n".to_owned(), BAD_ANSWER),
         ("<html>\n\nPlease log in</html>".to_owned(), BAD_ANSWER),
@@ -63,6 +71,9 @@ fn the_usage_is_the_servers_but_not_beyond_the_text() {
     let response = r#"{"output": [{"content": [{"text": "sky"}]}], "usage": {"input_tokens": 5, "output_tokens": 99}}"#;
     assert_eq!(usage(response), (Some(5), 3 + MARKER_TOKENS));
     assert_eq!(usage(r#"{"data": [], "usage": {"prompt_tokens": 7}}"#), (Some(7), 0));
+    assert_eq!(usage(&stream(&[TOKEN, TOKEN, &USAGE.replace(['9', '3'], "0"), DONE])), (None, 2));
+    let call = format!(r#"{{"output": [{{"input": "{:400}"}}], "usage": {{"output_tokens": 99}}}}"#, "");
+    assert_eq!(usage(&call), (None, 99));
 }
 
 #[test]

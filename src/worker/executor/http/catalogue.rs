@@ -32,6 +32,8 @@ pub struct Offer {
     pub context_length: u32,
     /// Whether the server ends an answer that fills that context.
     pub context_ends_answers: bool,
+    /// The usage of a request with several prompts or choices is that of one of them.
+    pub counts_one_answer: bool,
     /// One of [`ModelRules::priced`].
     pub priced_as: Option<String>,
 }
@@ -43,6 +45,7 @@ pub(super) struct Listed {
     aliases: Vec<String>,
     pub context_length: u32,
     context_ends_answers: bool,
+    counts_one_answer: bool,
     pub is_unloaded: bool,
     /// The model runs elsewhere, on the owner's account.
     pub is_remote: bool,
@@ -66,6 +69,7 @@ impl Listed {
             // LiteLLM lists what its configuration says about the server behind it.
             context_length: own_length.or(length(&item["max_input_tokens"])).unwrap_or(0),
             context_ends_answers: own_length.is_some_and(|length| length > 0),
+            counts_one_answer: item["owned_by"] == "llamacpp",
             is_unloaded: item["status"]["value"] == "unloaded",
             // Ollama sends any such name to its cloud. Its own API shows the other remote models.
             is_remote: id.ends_with("-cloud") || id.ends_with(":cloud"),
@@ -114,9 +118,17 @@ impl ModelRules {
             [name].into_iter().chain(model.names()).chain(public.map(|(name, _)| name.as_str())).chain([ANY]);
         let priced_as = keys.find(|key| self.priced.contains(*key)).map(str::to_owned);
         let server_name = if model.aliases.iter().any(|alias| alias == name) { name } else { &model.id }.to_owned();
-        let Listed { context_length, context_ends_answers, .. } = *model;
-        let offer = Offer { name: name.to_owned(), server_name, context_length, context_ends_answers, priced_as };
-        (is_name(name) && (self.priced.is_empty() || offer.priced_as.is_some())).then_some(offer)
+        let Listed { context_length, context_ends_answers, counts_one_answer, .. } = *model;
+        let is_offered = is_name(name) && (self.priced.is_empty() || priced_as.is_some());
+        let name = name.to_owned();
+        is_offered.then_some(Offer {
+            name,
+            server_name,
+            context_length,
+            context_ends_answers,
+            counts_one_answer,
+            priced_as,
+        })
     }
 }
 

@@ -107,7 +107,7 @@ const TABLE: [Row; 11] = [
         action: Action::Refuse,
         is_about_bills: true,
         names: "audio mm_processor_kwargs media_io_kwargs images_config video_config max_dynamic_patch video_url \
-                audio_url",
+                audio_url file_url",
     },
 ];
 
@@ -147,6 +147,19 @@ impl Screen<'_> {
     /// The reason for which a request with these fields inside others is refused.
     pub fn check_nested(&self, demand: &Demand) -> Result<(), String> {
         demand.nested_fields.iter().try_for_each(|name| self.keeps(name, RawValue::TRUE).map(drop))
+    }
+
+    /// # Errors
+    ///
+    /// The request has several answers, of which the server's usage would count only one.
+    pub fn check_answers(&self, demand: &Demand, counts_one_answer: bool) -> Result<(), String> {
+        let is_allowed = self.allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case("n"));
+        if self.is_paid_by_tokens && counts_one_answer && demand.answers() > 1 && !is_allowed {
+            return Err(
+                "this worker's server counts the tokens of only one answer: send one prompt with n=1".to_owned()
+            );
+        }
+        Ok(())
     }
 
     fn apply_to_tools(&self, fields: &mut Fields) -> Result<bool, String> {

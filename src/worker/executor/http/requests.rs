@@ -56,6 +56,7 @@ impl Server {
         let screen = Screen { allowed: &models.rules.allowed_fields, is_paid_by_tokens: limits.is_some() };
         let is_screened = screen.apply(&mut fields).map_err(refused)?;
         screen.check_nested(&demand).map_err(refused)?;
+        screen.check_answers(&demand, offer.counts_one_answer).map_err(refused)?;
         check_urls(&urls_after(is_screened, &fields, &demand), models.rules.allows_private_urls).await?;
 
         let paid = limits.map(|limits| paid_for_each(&demand, *path, limits)).transpose()?;
@@ -111,10 +112,14 @@ fn limited(
     // vLLM refuses a limit that does not fit into its context beside the prompt.
     let prompt = demand.limits(path).input;
     let fits = |paid: &u32| !offer.context_ends_answers || prompt.saturating_add(*paid) <= offer.context_length;
-    let each = json!(room.or(demand.max_tokens).or(paid.filter(fits)));
+    let most = room.or(demand.max_tokens).or(paid.filter(fits));
+    // Servers differ in which key wins, so none is raised, and a new one gets the lowest limit. To some, 0 is no limit.
+    let asked = |key: &str| serde_json::from_str::<u32>(fields.get(key)?.get()).ok().map(|limit| limit.max(1));
+    let lowest = LIMIT_KEYS.into_iter().filter_map(asked).min();
+    let limit_for = |key| json!(asked(key).or(lowest).into_iter().chain(most).min());
     let usual = if path == ModelPath::Responses { "max_output_tokens" } else { "max_tokens" };
     let keys = LIMIT_KEYS.into_iter().filter(|key| *key == usual || fields.contains_key(*key));
-    let mut changes: Vec<_> = keys.map(|key| (key, each.clone())).collect();
+    let mut changes: Vec<_> = keys.map(|key| (key, limit_for(key))).collect();
     if paid.is_some() && demand.is_stream && !demand.wants_usage && path != ModelPath::Responses {
         let given = fields.get("stream_options").and_then(|given| serde_json::from_str(given.get()).ok());
         let mut options: serde_json::Map<_, _> = given.unwrap_or_default();
@@ -185,8 +190,24 @@ mod tests {
             r#"{"max_tokens":5,"n_predict":5}"#
         );
         assert_eq!(sent(r#"{"max_tokens":-1}"#, 256).unwrap(), "{}");
+        assert_eq!(sent(r#"{"max_tokens":0}"#, 0).unwrap(), r#"{"max_tokens":1}"#);
+        assert_eq!(
+            sent(r#"{"max_completion_tokens":5,"n_predict":90}"#, 0).unwrap(),
+            r#"{"max_completion_tokens":5,"max_tokens":5,"n_predict":90}"#
+        );
         assert!(sent(r#"{"max_tokens":51,"n":2}"#, 0).unwrap_err().contains("102 out"));
         assert!(sent(&format!(r#"{{"prompt":"{:999}"}}"#, ""), 0).is_err());
+    }
+
+    #[test]
+    fn several_answers_are_refused_if_their_bill_would_count_one() {
+        let passes = |body: &str, allowed: &[String], counts_one_answer| {
+            let screen = Screen { allowed, is_paid_by_tokens: true };
+            screen.check_answers(&Demand::of(body.as_bytes()).unwrap(), counts_one_answer).is_ok()
+        };
+        let bodies = [r#"{"n":1,"prompt":["a"]}"#, r#"{"n":2}"#, r#"{"prompt":["a","b"]}"#];
+        assert_eq!(bodies.map(|body| passes(body, &[], true)), [true, false, false]);
+        assert!(passes(bodies[1], &[], false) && passes(bodies[1], &["n".to_owned()], true));
     }
 
     #[test]
