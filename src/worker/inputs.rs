@@ -114,6 +114,12 @@ impl Inputs {
         let size = tokio::fs::metadata(pin.path()).await.map_or(reference.size, |about| about.len());
         info!(job = %work.key.0, bytes = size, took_ms = started.elapsed().as_millis(), "input downloaded");
         work.timeout = work.timeout.saturating_sub(started.elapsed());
+        if work.timeout < limit / 2 {
+            let (took, all) = (started.elapsed().as_secs(), limit.as_secs());
+            work.tell(&format!(
+                "downloading the input and waiting for its server took {took} s of the timeout of {all} s"
+            ));
+        }
         Ok(pin)
     }
 

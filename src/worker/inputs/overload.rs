@@ -1,7 +1,8 @@
 //! Recognises the answers with which a server asks for a later request.
 //!
 //! They follow the documentation of S3 ("Error best practices"), Google Cloud Storage ("Retry strategy"), GitHub ("Rate
-//! limits for the REST API") and Hugging Face ("Hub Rate limits").
+//! limits for the REST API") and Hugging Face ("Hub Rate limits"). 520 to 524 are Cloudflare's answers for a server
+//! behind it that fails.
 
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ pub(super) fn wait_after(status: StatusCode, headers: &HeaderMap, body: &[u8], n
         403 if named.is_some() => Duration::ZERO,
         403 if String::from_utf8_lossy(body).to_lowercase().contains("rate limit") => AFTER_403,
         429 => AFTER_429,
-        408 | 425 | 500 | 502..=504 => Duration::ZERO,
+        408 | 425 | 500 | 502..=504 | 520..=524 => Duration::ZERO,
         _ => return None,
     };
     Some(named.filter(|named| !named.is_zero()).map_or(Wait::AtLeast(least), Wait::Named))
@@ -63,7 +64,7 @@ mod tests {
         let (named, growing) =
             (|secs| Some(Wait::Named(Duration::from_secs(secs))), Some(Wait::AtLeast(Duration::ZERO)));
         let github = |left, reset| [("x-ratelimit-remaining", left), ("x-ratelimit-reset", reset)];
-        assert_eq!([408, 500, 502, 503, 504].map(|status| wait(status, &[], "")), [growing; 5]);
+        assert_eq!([408, 500, 502, 503, 504, 522].map(|status| wait(status, &[], "")), [growing; 6]);
         assert_eq!(wait(429, &[], ""), Some(Wait::AtLeast(AFTER_429)));
         assert_eq!(wait(403, &[("retry-after", "7")], ""), named(7));
         assert_eq!(wait(403, &github("0", "1030"), ""), named(30));
