@@ -157,8 +157,11 @@ async fn an_idle_process_ends_at_the_owners_limit_and_is_the_kernels_first_choic
     let bench = keeping(SERVE, LIMITS);
     let score = job_of(1, "cat /proc/$$/oom_score_adj");
     let (usual, pid) = (output(bench.run(&score).await), bench.process_of(job_of(1, "")).await);
-    tokio::task::yield_now().await;
-    assert_eq!(std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).unwrap(), "1000\n");
+    while std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).expect("it is marked before it ends")
+        != "1000\n"
+    {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     assert_eq!(output(bench.run(&score).await), usual);
 
     let bench = keeping(SERVE, WarmLimits { idle: Duration::from_millis(50), ..LIMITS });

@@ -24,7 +24,6 @@ pub(super) struct Sample {
     pub cpu: Duration,
     /// Only of a command. A container counts with what its jobs reserve.
     pub memory_mb: u64,
-    pub has_gpu_open: bool,
 }
 
 impl Host {
@@ -44,14 +43,18 @@ impl Host {
                     pids: live.iter().map(|process| process.pid).collect(),
                     cpu: live.iter().map(procfs::Stat::cpu_with_children).sum(),
                     memory_mb: live.iter().map(procfs::Stat::memory_mb).sum(),
-                    has_gpu_open: live.iter().any(|process| procfs::has_gpu_open(process.pid)),
                 })
             }
             Self::Container(live) => {
                 let (pids, cpu) = live.processes_and_cpu().await?;
-                Some(Sample { pids, cpu, memory_mb: 0, has_gpu_open: false })
+                Some(Sample { pids, cpu, memory_mb: 0 })
             }
         }
+    }
+
+    /// Reads all descriptors of a command. A container has only the GPUs that its jobs reserve.
+    pub fn has_gpu_open(&self, sample: &Sample) -> bool {
+        matches!(self, Self::Command { .. }) && sample.pids.iter().any(|pid| procfs::has_gpu_open(*pid))
     }
 
     /// After an exit with 0, waits for the processes that may still write the result. `stdout` has ended.

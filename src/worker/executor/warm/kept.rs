@@ -34,7 +34,8 @@ use crate::running_attempts::{Cause, Key};
 /// A process lives this much longer than its first job may take. It gets no job that could outlast that.
 const LIFE: Duration = Duration::from_secs(3_600);
 
-const IDLE_POLL: Duration = Duration::from_millis(250);
+/// The interval of checks that cost more than a short job.
+pub(super) const IDLE_POLL: Duration = Duration::from_millis(250);
 
 pub(super) struct Kept {
     pub key: Key,
@@ -44,7 +45,11 @@ pub(super) struct Kept {
     pub trees: Vec<(String, Arc<SharedTree>)>,
     pub ends_at: Instant,
     pub jobs: u64,
+    /// The run time of its last job.
+    pub last_job: Duration,
     pub idle_cpu: IdleCpu,
+    /// When it was last checked for an open GPU after a job.
+    gpu_checked_at: Option<Instant>,
     child: Child,
     stdin: ChildStdin,
     stdout: BufReader<ChildStdout>,
@@ -153,7 +158,9 @@ impl Kept {
             trees: first.extras.shared_trees,
             stdout: BufReader::new(stdout),
             jobs: 0,
+            last_job: Duration::ZERO,
             idle_cpu: IdleCpu::default(),
+            gpu_checked_at: None,
             place,
             host,
             child,
@@ -173,6 +180,7 @@ impl Kept {
         sink: Sink<'_>,
         stopped: Pin<&mut impl Future<Output = Cause>>,
     ) -> (End, bool) {
+        let began = clock::instant();
         self.jobs += 1;
         let Self { child, stdin, stdout, stderr, exceeded, host, place, .. } = self;
         let (mark, has_begun, is_fed) = (Mark::random(), AtomicBool::new(false), AtomicBool::new(false));
@@ -204,11 +212,22 @@ impl Kept {
             () = sleep(work.timeout) => End::TimedOut,
             end = run => end,
         };
+        self.last_job = began.elapsed();
         (end, has_begun.into_inner())
     }
 
-    /// Watches the idle process, and returns why it must end. `is_allowed` judges each sample. Cancel-safe.
-    pub async fn until_unfit(&mut self, is_allowed: impl Fn(&Sample) -> bool) -> &'static str {
+    /// Between quick jobs, a forbidden GPU is looked for only now and then. If it is allowed, the answer must be exact,
+    /// because other jobs get room by it.
+    pub fn has_gpu_open(&mut self, sample: &Sample, may_keep_gpus: bool) -> bool {
+        if !may_keep_gpus && self.gpu_checked_at.is_some_and(|at| at.elapsed() < IDLE_POLL) {
+            return false;
+        }
+        self.gpu_checked_at = Some(clock::instant());
+        self.host.has_gpu_open(sample)
+    }
+
+    /// Watches the idle process, and returns why it must end. Cancel-safe.
+    pub async fn until_unfit(&mut self, may_keep_gpus: bool) -> &'static str {
         let Self { child, stdout, stderr, exceeded, host, idle_cpu, .. } = self;
         let samples = async {
             loop {
@@ -216,7 +235,7 @@ impl Kept {
                 match host.sample().await {
                     None => return "it has exited",
                     Some(sample) if !idle_cpu.note(sample.cpu, clock::instant()) => return "it computes",
-                    Some(sample) if !is_allowed(&sample) => return "it uses a GPU",
+                    Some(sample) if !may_keep_gpus && host.has_gpu_open(&sample) => return "it uses a GPU",
                     Some(_) => {}
                 }
             }

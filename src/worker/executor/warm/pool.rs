@@ -4,7 +4,7 @@
 //!
 //! * A process stays listed until it has ended, so a job that needs its memory or its GPU can wait for that.
 //! * When a job starts, the listed processes fit into the memory that no job has reserved, and have none of its GPUs.
-//! * If memory runs out nonetheless, the kernel kills idle processes first.
+//! * If memory runs out nonetheless, the kernel first kills those that have been idle for a moment.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_domain::Digest;
+use ciro_domain::waiting_slots::SHORT_MIN_MS;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -20,8 +21,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 use super::KeepWarm;
-use super::host::Sample;
-use super::kept::Kept;
+use super::kept::{IDLE_POLL, Kept};
 use crate::executor::{Attempt, Failure, SharedTree, procfs};
 use crate::running_attempts::Key;
 use crate::status::KeptProcess;
@@ -59,6 +59,7 @@ struct Idle {
     /// The GPUs that it sees. `None`: all.
     cards: Option<Vec<String>>,
     jobs: u64,
+    last_job: Duration,
     since: Instant,
     ends_at: Instant,
     signals: Signals,
@@ -113,6 +114,12 @@ impl KeptProcesses {
         None
     }
 
+    /// Whether an idle process is for jobs with this digest, and its last job was short.
+    pub fn has_quick_process(&self, digest: Digest) -> bool {
+        let is_quick = |it: &Idle| it.last_job <= Duration::from_millis(SHORT_MIN_MS.into());
+        self.idle.lock().iter().any(|it| it.warm.digest == digest && it.stays() && is_quick(it))
+    }
+
     /// The most recently used process that has the job's shared files, and lives long enough for it.
     pub(super) async fn take(&self, identity: Digest, work: &Attempt) -> Option<Kept> {
         let lasts = |it: &Idle| it.stays() && clock::instant() + work.timeout <= it.ends_at;
@@ -126,8 +133,11 @@ impl KeptProcesses {
     }
 
     pub(super) async fn put(&self, mut kept: Kept, identity: Digest, work: &Attempt, warm: &KeepWarm) {
-        let sample = kept.host.sample().await.filter(|sample| self.allows(sample));
-        let Some(sample) = sample else { return kept.discard().await };
+        let Some(sample) = kept.host.sample().await else { return kept.discard().await };
+        let has_gpu_open = kept.has_gpu_open(&sample, self.limits.may_keep_gpus);
+        if has_gpu_open && !self.limits.may_keep_gpus {
+            return kept.discard().await;
+        }
         kept.idle_cpu.begin(sample.cpu, clock::instant());
         let (signals, reserved) = (Signals::default(), work.extras.grant.resources.unwrap_or_default());
         let mut idle = self.idle.lock();
@@ -140,9 +150,10 @@ impl KeptProcesses {
             kind: work.kind.clone(),
             trees: kept.trees.clone(),
             memory_mb: reserved.ram_mb.max(sample.memory_mb),
-            has_gpu: reserves_gpu(work) || sample.has_gpu_open,
+            has_gpu: reserves_gpu(work) || has_gpu_open,
             cards: work.extras.grant.cards.clone(),
             jobs: kept.jobs,
+            last_job: kept.last_job,
             since: clock::instant(),
             ends_at: kept.ends_at,
             signals: signals.clone(),
@@ -150,16 +161,18 @@ impl KeptProcesses {
         });
     }
 
-    fn allows(&self, sample: &Sample) -> bool {
-        self.limits.may_keep_gpus || !sample.has_gpu_open
-    }
-
     /// Returns the process if a job wants it, and otherwise ends it.
     async fn watch(self, mut kept: Kept, pids: Vec<i32>, warm: KeepWarm, signals: Signals) -> Option<Kept> {
-        let first_to_be_killed = procfs::FirstToBeKilled::mark(&pids);
+        let mut first_to_be_killed = None;
+        let mark_soon = async {
+            tokio::time::sleep(IDLE_POLL).await;
+            first_to_be_killed = Some(procfs::FirstToBeKilled::mark(&pids));
+            std::future::pending().await
+        };
         let why = tokio::select! {
             biased;
-            why = kept.until_unfit(|sample| self.allows(sample)) => Some(why),
+            why = kept.until_unfit(self.limits.may_keep_gpus) => Some(why),
+            never = mark_soon => never,
             () = signals.must_end.cancelled() => Some("the worker needs its resources"),
             () = signals.is_wanted.cancelled() => None,
             () = tokio::time::sleep(warm.idle.min(self.limits.idle)) => Some("its time is over"),
@@ -168,7 +181,7 @@ impl KeptProcesses {
         let is_fit = kept.host.sample().await.is_some_and(|sample| kept.idle_cpu.note(sample.cpu, clock::instant()));
         *self.unpaid.lock().entry(warm.client).or_default() += std::mem::take(&mut kept.idle_cpu.uncounted);
         if why.is_none() && is_fit {
-            first_to_be_killed.undo();
+            first_to_be_killed.into_iter().for_each(procfs::FirstToBeKilled::undo);
             return Some(kept);
         }
         debug!(jobs = kept.jobs, reason = why.unwrap_or("it computes, or has exited"), "ending a kept process");
