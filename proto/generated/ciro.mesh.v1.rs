@@ -548,6 +548,9 @@ pub struct Output {
     /// the calls of a Python function that have failed in this output; not signed
     #[prost(uint32, tag = "7")]
     pub raised_calls: u32,
+    /// the attempt has such calls, and has printed nothing; not signed
+    #[prost(bool, tag = "8")]
+    pub has_empty_log: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Failure {
@@ -594,6 +597,9 @@ pub struct ItemReply {
     /// of the refusal; a refused item is final, do not send it again
     #[prost(string, tag = "2")]
     pub code: ::prost::alloc::string::String,
+    /// of an assignment: an idle kept process is for this job, and its last job was short
+    #[prost(bool, tag = "3")]
+    pub has_quick_process: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CoordinatorRequest {

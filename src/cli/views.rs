@@ -109,7 +109,11 @@ pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
         .iter()
         .try_for_each(|warning| output::paragraph(&format!("Warning: {warning}")))?;
     let time = |field: &str| parse_time(job[field].as_str()?);
-    let ran = time("started_at").map(|start| milliseconds(time("finished_at").unwrap_or_else(clock::now).since(start)));
+    // A short run has no start of its own in the log.
+    let has_own_start =
+        job["state"] != "completed" || time("started_at").is_some_and(|it| Some(it) != time("finished_at"));
+    let start = time(if has_own_start { "started_at" } else { "assigned_at" });
+    let ran = start.map(|start| milliseconds(time("finished_at").unwrap_or_else(clock::now).since(start)));
     let trust = if job["worker_trusted"] == true { "trusted" } else { "a stranger" };
     let name = text(job, "worker_name").map(|name| name + ", ").unwrap_or_default();
     output::line("")?;

@@ -239,7 +239,7 @@ impl Applier<'_> {
             Command::Model(command) => self.model(command),
             Command::Replace { job } => self.replace(*job),
             Command::Batch(command) => self.batch(command),
-            Command::Raised { job, raised } => self.note_raised(*job, *raised),
+            Command::NoteCalls { job, note } => self.note_calls(*job, *note),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),

@@ -1,7 +1,8 @@
-//! What the cluster knows about calls of Python functions: the map of a job, and how many of its calls have failed.
+//! What the cluster knows about calls of Python functions: the map of a job, and what its worker says about them.
 //!
 //! A job completes and is paid although calls in it have raised exceptions. Its worker counts them, so that pages and
-//! lists can show them. Nothing else depends on that number, and no signature covers it.
+//! lists can show them. It also says if they have printed nothing, so that clients need not ask for the log. Nothing
+//! else depends on these notes, and no signature covers them.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,9 +20,11 @@ pub struct MapSize {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Raised {
+pub struct CallsNote {
     pub attempt: u32,
-    pub calls: u32,
+    /// The number of calls that have failed.
+    pub raised: u32,
+    pub has_empty_log: bool,
 }
 
 impl JobSpec {
@@ -30,22 +33,31 @@ impl JobSpec {
         find_extension!(self, Map).map(AsRef::as_ref)
     }
 
-    fn raised(&self) -> &[Raised] {
-        find_extension!(self, Raised).map_or(&[], |all| all)
+    fn calls_notes(&self) -> &[CallsNote] {
+        find_extension!(self, CallsNotes).map_or(&[], |all| all)
     }
 }
 
 impl Job {
     /// The number of calls that have failed in the job's result.
     pub fn raised_calls(&self) -> u32 {
-        let is_of_result = |raised: &&Raised| self.outcome.as_ref().is_some_and(|it| it.attempt == raised.attempt);
-        self.spec.raised().iter().find(is_of_result).map_or(0, |raised| raised.calls)
+        self.note_on_result().map_or(0, |note| note.raised)
     }
 
-    /// Forgets the numbers of attempts that can no longer give the result.
-    pub(crate) fn note_raised(&mut self, new: Raised) {
-        let stays = |raised: &&Raised| raised.attempt != new.attempt && self.worker_of(raised.attempt).is_some();
-        let all = self.spec.raised().iter().filter(stays).copied().chain([new]).collect();
-        self.spec.set_extension(JobExtension::Raised(all));
+    /// Whether the attempt with the job's result is known to have printed nothing.
+    pub fn has_empty_log(&self) -> bool {
+        self.note_on_result().is_some_and(|note| note.has_empty_log)
+    }
+
+    fn note_on_result(&self) -> Option<&CallsNote> {
+        let attempt = self.outcome.as_ref()?.attempt;
+        self.spec.calls_notes().iter().find(|note| note.attempt == attempt)
+    }
+
+    /// Forgets the notes of attempts that can no longer give the result.
+    pub(crate) fn note_calls(&mut self, new: CallsNote) {
+        let stays = |note: &&CallsNote| note.attempt != new.attempt && self.worker_of(note.attempt).is_some();
+        let all = self.spec.calls_notes().iter().filter(stays).copied().chain([new]).collect();
+        self.spec.set_extension(JobExtension::CallsNotes(all));
     }
 }

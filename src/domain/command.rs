@@ -202,10 +202,10 @@ pub enum Command {
         job: JobId,
     },
     Batch(Box<crate::batches::BatchCommand>),
-    /// Comes before a result in which [calls](super::calls) have failed.
-    Raised {
+    /// Comes before a result in which [calls](super::calls) have failed, or have printed nothing.
+    NoteCalls {
         job: JobId,
-        raised: crate::calls::Raised,
+        note: crate::calls::CallsNote,
     },
 }
 

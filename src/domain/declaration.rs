@@ -75,7 +75,7 @@ impl Command {
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
             Self::Vault(VaultCommand::WriteOff(_)) | Self::Replace { .. } => (OFFERS, Part::Records),
-            Self::Batch(_) | Self::Raised { .. } => (PEOPLE, Part::Records),
+            Self::Batch(_) | Self::NoteCalls { .. } => (PEOPLE, Part::Records),
             Self::Vault(_) | Self::Model(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
             Self::SetCurrency(_) => (MARKET, Part::Settlement),
@@ -148,7 +148,7 @@ impl Command {
             | Self::Model(_)
             | Self::Replace { .. }
             | Self::Batch(_)
-            | Self::Raised { .. }
+            | Self::NoteCalls { .. }
             | Self::File(_) => return None,
         })
     }

@@ -24,7 +24,7 @@ use super::resources::Resources;
 use super::trust::WorkerChoice;
 use crate::access::ClientId;
 use crate::batches::Stage;
-use crate::calls::{MapSize, Raised};
+use crate::calls::{CallsNote, MapSize};
 use crate::chain::Felt;
 use crate::checkpoints::Saving;
 use crate::checkpoints::history::Notes;
@@ -158,7 +158,7 @@ pub enum JobExtension {
     Stages(Box<[Stage]>),
     /// See [`super::calls`].
     Map(Box<str>),
-    Raised(Box<[Raised]>),
+    CallsNotes(Box<[CallsNote]>),
     MapSize(MapSize),
     /// The parents that had failed or were cancelled when the job was released.
     FailedParents(Box<[JobId]>),
@@ -232,7 +232,7 @@ impl JobExtension {
             Self::KnownClient => ("client", OFFERS, Apply),
             Self::Stages(_) => ("stages", PEOPLE, Client),
             Self::Map(_) => ("map", PEOPLE, Client),
-            Self::Raised(_) => ("map", PEOPLE, Apply),
+            Self::CallsNotes(_) => ("map", PEOPLE, Apply),
             Self::FailedParents(_) => ("after", PEOPLE, Apply),
             Self::MapSize(_) => ("map_size", PEOPLE, Client),
         }
@@ -282,7 +282,7 @@ impl JobExtension {
             Self::Payees(_) | Self::ModelLimits(_) | Self::Tokens(_) | Self::Suspects(_) | Self::ContextAbove(_) => 0,
             Self::DeliversUnchecked | Self::RepeatsFor(_) | Self::UntrustedInputs | Self::KnownClient => 0,
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
-            Self::KeepWarmSecs(_) | Self::Raised(_) | Self::MapSize(_) | Self::FailedParents(_) => 0,
+            Self::KeepWarmSecs(_) | Self::CallsNotes(_) | Self::MapSize(_) | Self::FailedParents(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
         }
     }

@@ -8,6 +8,7 @@ use crate::access::Access;
 use crate::encoding::encode;
 use crate::extension::{JobExtension, find_extension};
 use crate::job::Source;
+use crate::run::Run;
 use crate::{Digest, Job, JobSpec, Timestamp};
 
 /// The longest idle time that a job can ask for.
@@ -40,6 +41,14 @@ impl Job {
         let has_tokens = access.tokens().next().is_some() || access.is_required(now);
         let is_known = matches!(self.source, Source::Client(_)) || !has_tokens;
         is_known.then_some(Warm { digest: self.process_digest()?, idle_secs })
+    }
+
+    /// Whether the log must know when this run has begun. Bills by time count from then. And only a run that has begun
+    /// is kept while its worker is offline, which matters to a job that has asked for that or has no other attempt.
+    pub fn depends_on_start(&self, run: &Run) -> bool {
+        let is_billed_by_time = self.spec.is_metered() || self.hourly_part(run).is_some();
+        let is_last_attempt = self.failures.saturating_add(1) >= self.failures_max();
+        is_billed_by_time || is_last_attempt || self.disconnect_grace_secs().is_some()
     }
 
     /// The digest of all that reaches the job's process at its start.

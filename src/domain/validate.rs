@@ -122,7 +122,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::Streamed { .. }
         | Command::Model(_)
         | Command::Replace { .. }
-        | Command::Raised { .. }
+        | Command::NoteCalls { .. }
         | Command::Child(_)
         | Command::Lot(_)
         | Command::SetCurrency(_)
@@ -341,7 +341,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
         JobExtension::MapSize(_) | JobExtension::FailedParents(_) => true,
-        JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::Raised(_) => true,
+        JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::CallsNotes(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),
         JobExtension::OutputsOf(all) => {

@@ -5,8 +5,8 @@
 //! has an attempt repeats its answer. An accepted assignment has started; a declined job is
 //! announced again.
 //!
-//! The start of a very short job is recorded only if its assignment is sent again. Most have ended by then, which
-//! saves one of their four commands.
+//! The start of a very short job, or of one for a kept process whose last job was short, is recorded only if its
+//! assignment is sent again. Most have ended by then, which saves one of their four commands.
 //!
 //! Doubtful deliveries (repeats, and those to workers that have not answered lately) take at most
 //! half of the slots, and unreachable workers are retried with exponential back-off, so they do not
@@ -301,7 +301,7 @@ pub(super) fn outcomes(
 ) -> Vec<Command> {
     let needs_command = |&(&(id, attempt), item): &(&Key, &proto::ItemReply)| {
         let Some((job, run)) = state.job(id).and_then(|job| Some((job, job.run(attempt)?))) else { return false };
-        is_unanswered(run) && !(item.accepted && ends_soon(state, job, run, at))
+        is_unanswered(run) && !(item.accepted && ends_soon(state, job, run, item, at))
     };
     let accepted = items.iter().filter(|item| item.accepted).count();
     metrics::assignments("accepted", accepted);
@@ -322,11 +322,12 @@ pub(super) fn outcomes(
 }
 
 /// Whether a run will probably have ended before its assignment is sent again.
-fn ends_soon(state: &State, job: &Job, run: &Run, at: Timestamp) -> bool {
+fn ends_soon(state: &State, job: &Job, run: &Run, answer: &proto::ItemReply, at: Timestamp) -> bool {
     let award = &run.award;
+    let has_short_bid = award.evidence.as_ref().is_some_and(|evidence| evidence.expected_ms() <= SHORT_MIN_MS);
+    let is_quick_call = answer.has_quick_process && job.spec.keep_warm_secs().is_some() && !job.depends_on_start(run);
     Duration::from_millis(at.since(award.assigned_at)) < RESEND_AFTER
-        && state.could_wait(job, award)
-        && award.evidence.as_ref().is_some_and(|evidence| evidence.expected_ms() <= SHORT_MIN_MS)
+        && (is_quick_call || (has_short_bid && state.could_wait(job, award)))
 }
 
 /// Deliveries so far, and workers that get none for now.

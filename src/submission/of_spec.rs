@@ -131,7 +131,7 @@ impl Submission {
             E::MapSize(size) => self.map_size = Some(crate::map_size::MapSizeDto::of(*size)),
             E::Map(key) => self.map = Some(key.to_string()),
             E::Stages(all) => self.stages = Some(all.iter().map(super::stages::StageDto::of).collect()),
-            E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) | E::Raised(_) | E::FailedParents(_) => {}
+            E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) | E::CallsNotes(_) | E::FailedParents(_) => {}
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
             E::ModelLimits(limits) => self.model_limits = Some(super::model::ModelLimitsDto::of(*limits)),

@@ -138,7 +138,9 @@ impl AttemptRunner {
         drop(slot);
         let report = async {
             let raised_calls = if has_calls { raised_calls::count(&ended, &self.output_policy.blobs).await } else { 0 };
-            if let Some(report) = self.report(&done, ended, raised_calls, is_short) {
+            let notes =
+                proto::Output { raised_calls, has_empty_log: has_calls && log.is_empty(), ..Default::default() };
+            if let Some(report) = self.report(&done, ended, notes, is_short) {
                 self.hand_in(report, turn, may_repeat).await;
             }
         };
@@ -237,7 +239,8 @@ impl AttemptRunner {
         Ok(())
     }
 
-    fn report(&self, done: &Done, ended: AttemptResult, raised_calls: u32, is_short: bool) -> Option<Report> {
+    /// `notes` has the fields of an output that are about its calls.
+    fn report(&self, done: &Done, ended: AttemptResult, notes: proto::Output, is_short: bool) -> Option<Report> {
         let key @ (job, attempt) = done.key;
         let duration_ms = u64::try_from(done.worked.as_millis()).unwrap_or(u64::MAX);
         let outcome = match ended {
@@ -261,14 +264,12 @@ impl AttemptRunner {
                     info!(%job, attempt, bytes = bytes.len(), duration_ms, "done");
                 }
                 let sha256 = Digest::of(&bytes);
-                let output =
-                    proto::Output { inline: bytes, exit_code, duration_ms, raised_calls, ..Default::default() };
+                let output = proto::Output { inline: bytes, exit_code, duration_ms, ..notes };
                 report::Outcome::Output(self.signed(key, sha256, output))
             }
             AttemptResult::StoredOnWorker { sha256, size, exit_code } => {
                 info!(%job, attempt, bytes = size, duration_ms, "done, the output is stored on this worker");
-                let output =
-                    proto::Output { kept_size: size, exit_code, duration_ms, raised_calls, ..Default::default() };
+                let output = proto::Output { kept_size: size, exit_code, duration_ms, ..notes };
                 report::Outcome::Output(self.signed(key, sha256, output))
             }
         };

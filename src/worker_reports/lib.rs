@@ -10,8 +10,8 @@
 
 mod admission;
 mod answers;
+mod calls_notes;
 mod precheck;
-mod raised_calls;
 mod standing;
 
 use std::collections::BTreeSet;
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use tracing::{debug, info};
 
 pub use admission::follow as follow_admission;
+use calls_notes::CallsNotes;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
@@ -33,7 +34,6 @@ use ciro_mesh as mesh;
 use precheck::ReportCheck;
 use proto::report::Outcome;
 use proto::worker_request::Body;
-use raised_calls::RaisedCalls;
 pub use standing::Inquiries;
 
 /// How long a worker waits for a commit before it should try another node.
@@ -76,7 +76,10 @@ pub async fn serve(
         }
         _ if !request.heartbeat.is_empty() => {
             let accepted = is_crowd() && take_heartbeat(request.heartbeat);
-            proto::WorkerReply { items: vec![proto::ItemReply { accepted, code: String::new() }], ..Default::default() }
+            proto::WorkerReply {
+                items: vec![proto::ItemReply { accepted, ..Default::default() }],
+                ..Default::default()
+            }
         }
         Body::Register(register) => match admission::refuse_not_admitted(client, worker) {
             Some(reply) => reply,
@@ -98,9 +101,9 @@ pub async fn serve(
             None => take_leave(client, worker).await,
         },
         Body::Finished(finished) => {
-            let raised = RaisedCalls::of(&finished);
+            let notes = CallsNotes::of(&finished);
             let reports = parse_finished(worker, finished).ok_or(MALFORMED)?;
-            take_reports(client, worker, reports, &raised, blame).await
+            take_reports(client, worker, reports, &notes, blame).await
         }
     };
     Ok(wire::encode(&proto::WorkerReply { is_crowd: is_crowd(), ..reply }))
@@ -178,7 +181,7 @@ async fn take_reports(
     client: &consensus::Handle,
     worker: WorkerId,
     reports: Vec<Command>,
-    raised: &RaisedCalls,
+    notes: &CallsNotes,
     blame: impl Fn(&'static str),
 ) -> proto::WorkerReply {
     if let Some(reply) = client.read(|state| refuse_unregistered(state, worker, reports.len())) {
@@ -208,7 +211,7 @@ async fn take_reports(
         report => report,
     });
     let commands =
-        |report| raised.note_for(client, &report).into_iter().chain(answers::checked(client, report)).collect();
+        |report| notes.command_for(client, &report).into_iter().chain(answers::checked(client, report)).collect();
     let open: Vec<Vec<Command>> = open.map(commands).collect();
     let counts: Vec<usize> = open.iter().map(Vec::len).collect();
     let committed =
@@ -286,7 +289,7 @@ fn undecided(error: &consensus::Error) -> proto::WorkerReply {
 
 fn item(reply: &Reply) -> proto::ItemReply {
     match reply {
-        Ok(_) => proto::ItemReply { accepted: true, code: String::new() },
+        Ok(_) => proto::ItemReply { accepted: true, ..Default::default() },
         Err(refusal) => {
             metrics::worker_refused(refusal.code());
             wire::refused(refusal.code())
@@ -323,6 +326,7 @@ mod tests {
             signature: signature.into(),
             kept_size: 0,
             raised_calls: 0,
+            has_empty_log: false,
         };
         proto::Report { attempt: Some(wire::attempt_ref(JOB, said_attempt)), outcome: Some(Outcome::Output(output)) }
     }

@@ -49,6 +49,10 @@ pub struct ResultBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     checkpoint_warnings: Option<Vec<String>>,
+    /// Only if the worker says that the Python calls of this attempt have printed nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    log_is_empty: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -76,6 +80,7 @@ impl ResultBody {
             paid_for_ms: bill::paid_for_ms(state, job),
             billed_by_stranger: bill::ExposureBody::of(job),
             checkpoint_warnings: super::checkpoints::warnings_on_result(job),
+            log_is_empty: job.has_empty_log().then_some(true),
             output_ref: output.is_none().then(reference),
             output,
             output_sha256: outcome.output_sha256.to_string(),

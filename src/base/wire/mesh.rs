@@ -115,7 +115,7 @@ pub fn ping() -> Bytes {
 
 /// A reply that refuses an item, with a stable error code.
 pub fn refused(code: &str) -> proto::ItemReply {
-    proto::ItemReply { accepted: false, code: code.to_owned() }
+    proto::ItemReply { accepted: false, code: code.to_owned(), has_quick_process: false }
 }
 
 /// The bytes that a worker signs for a result: a domain separator, the job's UUID (16 bytes), the attempt (u32 big

@@ -180,9 +180,9 @@ impl Applier<'_> {
         }
     }
 
-    pub(super) fn note_raised(&mut self, id: JobId, raised: crate::calls::Raised) -> Reply {
-        self.current_run(id, raised.attempt, None)?;
-        self.change(id, |job| job.note_raised(raised))
+    pub(super) fn note_calls(&mut self, id: JobId, note: crate::calls::CallsNote) -> Reply {
+        self.current_run(id, note.attempt, None)?;
+        self.change(id, |job| job.note_calls(note))
     }
 
     /// If the job's balance cannot pay for the award, that is noted, and the job is unchanged.

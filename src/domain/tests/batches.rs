@@ -7,7 +7,7 @@ use crate::access::ClientId;
 use crate::apply::Position;
 use crate::archive::Retain;
 use crate::batches::{BatchCommand, BatchKey, Entry, LIST_BYTES, Outdated, Outdating, Stage, digest_of};
-use crate::calls::{MapSize, Raised};
+use crate::calls::{CallsNote, MapSize};
 use crate::command::Reply;
 use crate::dependencies::{ChildCommand, OutputsOf};
 use crate::extension::JobExtension;
@@ -90,7 +90,7 @@ fn award(number: u8, attempt: u32) -> Command {
 }
 
 fn raised(number: u8, attempt: u32, calls: u32) -> Command {
-    Command::Raised { job: job(number), raised: Raised { attempt, calls } }
+    Command::NoteCalls { job: job(number), note: CallsNote { attempt, raised: calls, has_empty_log: calls == 0 } }
 }
 
 /// One of each new command and extension.
@@ -260,8 +260,8 @@ fn only_terms_and_labels_leave_an_output_the_same() {
 }
 
 #[test]
-fn only_the_failed_calls_of_the_attempt_with_the_result_count() {
-    for (noted, expected) in [(None, 0), (Some(3), 3)] {
+fn only_the_notes_on_the_calls_of_the_attempt_with_the_result_count() {
+    for (noted, expected) in [(None, (0, false)), (Some(3), (3, false)), (Some(0), (0, true))] {
         let state = &mut at_level(PEOPLE);
         for command in [tagged(1, &[], vec![]), award(1, 1), raised(1, 1, 7), fail(job(1), 1, worker(1), true)] {
             apply(state, command).unwrap();
@@ -272,7 +272,7 @@ fn only_the_failed_calls_of_the_attempt_with_the_result_count() {
         assert_eq!(state.job(job(1)).unwrap().raised_calls(), 0, "there is no result yet");
         apply(state, complete(job(1), 2, worker(1), b"out")).unwrap();
         assert!(apply(state, raised(1, 2, 9)).is_err(), "the job has ended");
-        assert_eq!(reread(state).job(job(1)).unwrap().raised_calls(), expected);
+        assert_eq!(reread(state).job(job(1)).map(|job| (job.raised_calls(), job.has_empty_log())), Some(expected));
     }
 }
 

@@ -91,7 +91,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Model(_) => "model",
         Command::Replace { .. } => "replace",
         Command::Batch(_) => "batch",
-        Command::Raised { .. } => "raised",
+        Command::NoteCalls { .. } => "note_calls",
         Command::SetCurrency(_) => "set_currency",
     }
 }

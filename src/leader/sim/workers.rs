@@ -293,10 +293,17 @@ impl World {
         if !self.reaches(worker) {
             return None;
         }
-        let accepted = |accepted: bool| proto::ItemReply { accepted, code: String::new() };
+        let accepted = |accepted: bool| proto::ItemReply { accepted, ..Default::default() };
         let now = self.instant();
         Some(match body {
-            Body::Assign(assign) => assign.assignments.iter().map(|one| accepted(self.take(worker, one))).collect(),
+            Body::Assign(assign) => {
+                // The claim is often wrong, so the starts of long runs are recorded late.
+                let answer = |one: &proto::Assignment| proto::ItemReply {
+                    has_quick_process: !one.process_digest.is_empty(),
+                    ..accepted(self.take(worker, one))
+                };
+                assign.assignments.iter().map(answer).collect()
+            }
             Body::Appraise(_) => vec![],
             Body::Renew(renew) => {
                 let running_attempts = &mut self.crew[worker].running_attempts;

@@ -29,23 +29,23 @@ const URI_MAX: usize = 4 * 1024;
 
 /// Handles a request and returns the encoded reply. `None` if the request is malformed.
 pub(super) fn handle(agent: &mut Agent, peer: ciro_domain::PeerId, order: CoordinatorRequest) -> Option<bytes::Bytes> {
-    let items: Vec<Result<(), &'static str>> = match order.body? {
+    let items: Vec<ItemReply> = match order.body? {
         Body::Appraise(job) => return Some(wire::encode(&agent.appraisal(peer, &job))),
         Body::Assign(assign) => {
             bounded(assign.assignments.len())?;
-            assign.assignments.into_iter().map(|assignment| take(agent, assignment)).collect()
+            assign.assignments.into_iter().map(|assignment| answer_to(agent, assignment)).collect()
         }
         Body::Stop(stop) => {
             bounded(stop.attempts.len())?;
-            stop_attempts(agent, &stop)
+            stop_attempts(agent, &stop).into_iter().map(item).collect()
         }
         Body::Renew(renew) => {
             bounded(renew.renewals.len())?;
-            renew.renewals.iter().map(|renewal| extend(agent, renewal)).collect()
+            renew.renewals.iter().map(|renewal| item(extend(agent, renewal))).collect()
         }
     };
     agent.changed();
-    Some(wire::encode(&wire::proto::mesh::v1::CoordinatorReply { items: items.into_iter().map(item).collect() }))
+    Some(wire::encode(&wire::proto::mesh::v1::CoordinatorReply { items }))
 }
 
 fn bounded(items: usize) -> Option<()> {
@@ -54,9 +54,15 @@ fn bounded(items: usize) -> Option<()> {
 
 fn item(result: Result<(), &'static str>) -> ItemReply {
     match result {
-        Ok(()) => ItemReply { accepted: true, code: String::new() },
+        Ok(()) => ItemReply { accepted: true, ..Default::default() },
         Err(code) => wire::refused(code),
     }
+}
+
+fn answer_to(agent: &mut Agent, assignment: Assignment) -> ItemReply {
+    let kept = &agent.parts.attempt_runner.executor.kept;
+    let has_quick_process = wire::digest(&assignment.process_digest).is_some_and(|it| kept.has_quick_process(it));
+    ItemReply { has_quick_process, ..item(take(agent, assignment)) }
 }
 
 /// Checks an assignment and starts the attempt, unless it is already known.

@@ -86,6 +86,10 @@ impl AttemptLog {
         self.buffers[stream as usize].lock().size
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.size(Stream::Stdout) == 0 && self.size(Stream::Stderr) == 0
+    }
+
     /// Whether both streams have bytes.
     pub(super) fn is_mixed(&self) -> bool {
         self.stored_bytes(Stream::Stdout) > 0 && self.stored_bytes(Stream::Stderr) > 0

@@ -324,7 +324,7 @@ async fn serve(inbox: Inbox, events: mpsc::Sender<Heard>, state: Arc<Mutex<State
 }
 
 async fn answer(request: WorkerRequest, events: &mpsc::Sender<Heard>, state: &Mutex<State>) -> Option<WorkerReply> {
-    let ok = || ItemReply { accepted: true, code: String::new() };
+    let ok = || ItemReply { accepted: true, ..Default::default() };
     match request.body.expect("a body") {
         Body::Register(_) if is_closed(state) => {
             events.send(Heard::NotAdmitted).await.ok();

@@ -7,7 +7,7 @@ use crate::access::{AccessCommand, ClientId, Grant, Right, TicketCommand, TokenI
 use crate::batches::{BatchCommand, BatchKey, Entry};
 use crate::books::payouts::{NewPayment, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
-use crate::calls::Raised;
+use crate::calls::CallsNote;
 use crate::feature_level::{BILLS, PEOPLE, Rule};
 use crate::{Command, Digest, LogEntry, Price, State, fixtures};
 
@@ -27,7 +27,7 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
     }
     if state.level() >= PEOPLE {
         entry.commands.extend(for_batches(state, &mut generator.dice));
-        entry.commands.splice(..0, raised(state, &mut generator.dice));
+        entry.commands.splice(..0, calls_note(state, &mut generator.dice));
     }
     entry
 }
@@ -71,10 +71,10 @@ fn for_batches(state: &State, dice: &mut Dice) -> Vec<Command> {
 }
 
 /// For a job in any state, and often for an attempt that it does not have.
-fn raised(state: &State, dice: &mut Dice) -> Option<Command> {
+fn calls_note(state: &State, dice: &mut Dice) -> Option<Command> {
     let jobs: Vec<_> = state.jobs_after(None).map(|job| job.id).collect();
-    let raised = Raised { attempt: dice.below(3) as u32, calls: dice.below(5) as u32 };
-    dice.one_in(5).then(|| dice.pick(&jobs)).flatten().map(|job| Command::Raised { job, raised })
+    let note = CallsNote { attempt: dice.below(3) as u32, raised: dice.below(5) as u32, has_empty_log: dice.one_in(2) };
+    dice.one_in(5).then(|| dice.pick(&jobs)).flatten().map(|job| Command::NoteCalls { job, note })
 }
 
 /// Few tickets, so that many are shown twice, too late, or for the wrong purpose.
