@@ -2,6 +2,7 @@
 
 mod admission;
 mod archived;
+mod awaited;
 mod batch_body;
 mod batches;
 mod bill;
@@ -67,13 +68,6 @@ const IDEMPOTENCY_KEY: Header = Header {
             first one's answer.",
 };
 
-const PREFER: Header = Header {
-    name: "Prefer",
-    pattern: ".*",
-    about: "With return=minimal, an accepted item has only the id and the state of its job. Other preferences are \
-            ignored.",
-};
-
 pub fn routes(limits: &Limits) -> Vec<Route> {
     [
         submissions(limits),
@@ -112,7 +106,7 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         "example": [{"type": "sha256", "payload": "aGVsbG8="}]
     });
     let lines = serde_json::json!({"type": "string", "description": "One Submission in each line."});
-    vec![
+    [
         Route::post(Right::Submit, "/jobs", "Submit a job", submit::one)
             .header(IDEMPOTENCY_KEY)
             .takes::<Submission>(true, limits.body_bytes)
@@ -128,7 +122,6 @@ fn submissions(limits: &Limits) -> Vec<Route> {
             submit::batch,
         )
         .header(IDEMPOTENCY_KEY)
-        .header(PREFER)
         .param(Param::new(
             "first_index",
             Kind::Integer { min: 0, max: u32::MAX.into() },
@@ -138,9 +131,10 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         .answers::<batch_body::BatchBody>(200, "One answer for each item, in the same order")
         .write()
         .problems(&accepted),
-        rerun::route(&accepted),
     ]
     .into_iter()
+    .map(awaited::declare)
+    .chain([rerun::route(&accepted)])
     .chain(update::routes(limits))
     .chain(batches::routes(limits))
     .chain(openai::routes(&accepted))
@@ -240,7 +234,7 @@ fn parts() -> Vec<Route> {
             .param(Param::new("wait", Kind::Choice(vec!["terminal"]), "terminal: answer only when the job has ended."))
             .param(Param::new(
                 "timeout_secs",
-                Kind::Integer { min: 0, max: 300 },
+                Kind::Integer { min: 0, max: read::WAIT_MAX_SECS },
                 "Maximum time to wait in seconds; 30 by default. After it, the job is returned in its current state.",
             ))
             .fresh()

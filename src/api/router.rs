@@ -286,7 +286,7 @@ impl Router {
     /// than was read, so the lower index and the higher staleness are reported.
     fn stamp(&self, headers: &mut HeaderMap, id: &str, seen: Option<session::Token>, before: StateBefore) {
         let client = self.api.client();
-        let here = client.read(|state| session::Token { cluster_id: state.cluster_id(), index: state.applied() });
+        let here = client.read(session::Token::of);
         let mut summary = client.summary();
         summary.staleness_ms = before.staleness_ms(summary.staleness_ms);
         let session = (session::HEADER, session::next(here, seen).to_string());

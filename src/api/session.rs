@@ -43,6 +43,10 @@ pub struct Token {
 }
 
 impl Token {
+    pub fn of(state: &ciro_domain::State) -> Self {
+        Self { cluster_id: state.cluster_id(), index: state.applied() }
+    }
+
     fn is_foreign_to(self, cluster_id: u64) -> bool {
         self.cluster_id != 0 && cluster_id != 0 && self.cluster_id != cluster_id
     }

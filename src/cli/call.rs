@@ -6,6 +6,8 @@ use bytes::Bytes;
 use reqwest::Method;
 use serde_json::Value;
 
+use crate::awaited_end::AwaitedEnd;
+
 /// One request, which may be sent several times.
 #[derive(Clone, Debug)]
 pub struct Call {
@@ -23,6 +25,8 @@ pub struct Call {
     pub(super) any_status: bool,
     /// The codes of problems that are not worth asking another node, or asking again.
     pub(super) final_codes: Vec<&'static str>,
+    /// Gets the rest of the answer to a submission that asks for its job's end.
+    pub(super) awaited: Option<AwaitedEnd>,
 }
 
 impl Call {
@@ -62,6 +66,7 @@ impl Call {
             limit,
             any_status: false,
             final_codes: Vec::new(),
+            awaited: None,
         }
     }
 
@@ -106,6 +111,12 @@ impl Call {
     #[must_use]
     pub fn final_on(mut self, code: &'static str) -> Self {
         self.final_codes.push(code);
+        self
+    }
+
+    #[must_use]
+    pub fn awaiting(mut self, awaited: Option<&AwaitedEnd>) -> Self {
+        self.awaited = awaited.cloned();
         self
     }
 

@@ -18,6 +18,7 @@ use reqwest::{Method, RequestBuilder, StatusCode, Url};
 use serde_json::Value;
 
 use self::failures::is_distrust;
+use super::awaited_end::{self, AwaitedEnd};
 pub use super::call::Call;
 use super::credential::Credential;
 use super::error::{Failure, Kind, chain};
@@ -276,7 +277,7 @@ impl Client {
             let failure = match tokio::time::timeout(STREAM_LIMIT, self.send(node, request)).await {
                 Err(_) => self.silent(node),
                 Ok(Ok(response)) if response.status().is_success() => {
-                    self.note_session(&response);
+                    self.note_session(response.headers().get(SESSION));
                     self.note_members(node, &response);
                     return Ok(response);
                 }
@@ -296,6 +297,14 @@ impl Client {
             node = self.current.load(Ordering::Relaxed);
             tokio::time::sleep(FIRST_PAUSE).await;
         }
+    }
+
+    /// The job, and its result if it has one, from the answer to its submission. `None` unless that has its end.
+    pub async fn end_in(&self, awaited: &AwaitedEnd) -> Option<(Value, Value)> {
+        let mut line = awaited.read_last().await?;
+        self.note_session(line["session"].as_str()?.parse().ok().as_ref());
+        let has_ended = matches!(line["state"].as_str()?, "completed" | "failed" | "cancelled");
+        has_ended.then(|| (line["job"].take(), line["result"].take()))
     }
 
     /// Makes the next call start with another node.
@@ -341,8 +350,8 @@ impl Client {
     }
 
     /// Stores the session token, unless it is older than the known one: parallel calls may be answered in any order.
-    fn note_session(&self, response: &reqwest::Response) {
-        let Some(token) = response.headers().get(SESSION) else { return };
+    fn note_session(&self, token: Option<&HeaderValue>) {
+        let Some(token) = token else { return };
         let mut session = self.session.lock();
         let old = session.as_ref().and_then(|old| old.to_str().ok()).unwrap_or_default();
         if !is_older_session(token.to_str().unwrap_or_default(), old) {
@@ -380,6 +389,9 @@ impl Client {
         if let Some(key) = &call.key {
             request = request.header("Idempotency-Key", key);
         }
+        if call.awaited.is_some() {
+            request = request.header("Prefer", awaited_end::PREFERENCE);
+        }
         match self.send(node, request).await {
             Ok(response) => self.judge(node, response, call).await,
             Err(error) if error.is_connect() => Attempt::Again(self.unreachable(node, &error)),
@@ -394,10 +406,14 @@ impl Client {
     /// Reads the response, and decides whether it is final or the call is repeated.
     async fn judge(&self, node: usize, response: reqwest::Response, call: &Call) -> Attempt {
         let status = response.status().as_u16();
-        self.note_session(&response);
+        self.note_session(response.headers().get(SESSION));
         self.note_members(node, &response);
         self.warn_once(&response);
-        let body = match read(response).await {
+        let body = match call.awaited.as_ref().filter(|_| AwaitedEnd::is_in(&response)) {
+            Some(awaited) => awaited.read_first(response).await,
+            None => read(response).await,
+        };
+        let body = match body {
             Ok(body) => body,
             Err(reason) if call.repeatable => return Attempt::Again(self.broken(node, &reason)),
             Err(reason) => return Attempt::Final(self.broken(node, &reason)),

@@ -35,12 +35,27 @@ const SHOWN_MAX: u64 = 1 << 20;
 
 pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, raw: bool, remote: &Remote) -> Result<(), Failure> {
     let to = to.filter(|path| path != Path::new("-"));
-    let answer = client.call(&fresh(&format!("{}/result", job_path(id)))).await?;
+    deliver(client, id, &read_result(client, id).await?, to.as_deref(), raw, remote).await
+}
+
+pub(super) async fn read_result(client: &Client, id: &str) -> Result<Value, Failure> {
+    Ok(client.call(&fresh(&format!("{}/result", job_path(id)))).await?.body)
+}
+
+/// Writes the output of a result to a file, or else to standard output.
+pub(super) async fn deliver(
+    client: &Client,
+    id: &str,
+    result: &Value,
+    to: Option<&Path>,
+    raw: bool,
+    remote: &Remote,
+) -> Result<(), Failure> {
     if remote.json && to.is_none() {
-        return output::json(&answer.body);
+        return output::json(result);
     }
-    Wanted::of(id, &answer.body)?.write_to(client, to.as_deref(), raw).await?;
-    if remote.json { output::json(&answer.body) } else { Ok(()) }
+    Wanted::of(id, result)?.write_to(client, to, raw).await?;
+    if remote.json { output::json(result) } else { Ok(()) }
 }
 
 /// Creates the directory for the outputs, before the job costs time and money.

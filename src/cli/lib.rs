@@ -9,6 +9,7 @@ mod admission;
 mod advice;
 mod amounts;
 mod audit;
+mod awaited_end;
 mod award;
 mod backup;
 mod backup_file;

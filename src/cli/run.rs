@@ -9,7 +9,8 @@ use std::time::Duration;
 use ciro_base::files::parent;
 use serde_json::Value;
 
-use super::client::{Client, fresh, job_path};
+use super::awaited_end::AwaitedEnd;
+use super::client::{Client, job_path};
 use super::error::{Failure, Kind};
 use super::logs::{Log, Style};
 use super::output::{self, say};
@@ -45,13 +46,14 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let to = args.output.filter(|path| path != Path::new("-"));
     to.as_deref().map_or(Ok(()), check_destination)?;
     let directory = args.output_dir.as_deref().map(download::empty_directory).transpose()?;
-    let job = submit::one(&args.job, directory.is_some(), client).await?;
+    let end = AwaitedEnd::default();
+    let job = submit::one(&args.job, directory.is_some(), &end, client).await?;
     let id = output::cell(&job["id"]);
     say(&format!("job {id} was accepted"));
     let limit = args.wait_timeout.map(|secs| Duration::from_secs(secs.min(u32::MAX.into())));
     let work = async {
-        let ended = tokio::select! {
-            ended = follow(client, &id, &job) => ended?,
+        let (ended, result) = tokio::select! {
+            ended = follow(client, &id, &job, &end) => ended?,
             never = say_progress(client, &id), if std::io::stderr().is_terminal() => match never {},
             never = wait::say_why_it_waits(client, Some(&id)) => match never {},
             () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
@@ -60,12 +62,12 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
         };
         wait::judge(&[ended])
             .map_err(|failure| failure.hint(format!("`ciro-coordinator job logs {id}` shows its log")))?;
+        let result = if result.is_null() { download::read_result(client, &id).await? } else { result };
         if let Some(directory) = &directory {
-            let result = client.call(&fresh(&format!("{}/result", job_path(&id)))).await?.body;
             download::Wanted::of(&id, &result)?.save_or_unpack(client, directory, Some("output")).await?;
             return if remote.json { output::json(&result) } else { Ok(()) };
         }
-        download::result(client, &id, to, args.raw, remote).await
+        download::deliver(client, &id, &result, to.as_deref(), args.raw, remote).await
     };
     tokio::select! {
         done = work => done,
@@ -86,8 +88,9 @@ fn check_destination(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Shows the log, and returns the job when it has ended. A log that can not be shown does not fail the command.
-async fn follow(client: &Client, id: &str, job: &Value) -> Result<Value, Failure> {
+/// Shows the log, and returns the job when it has ended, with its result if that came unasked. A log that can not be
+/// shown does not fail the command.
+async fn follow(client: &Client, id: &str, job: &Value, end: &AwaitedEnd) -> Result<(Value, Value), Failure> {
     // Standard output must be read separately if it may be the result.
     let merges = job["container"]["outputs"] == true;
     let log = Log { client, id, stream: None, merges, tail: None, follow: true, style: Style::Messages };
@@ -96,8 +99,14 @@ async fn follow(client: &Client, id: &str, job: &Value) -> Result<Value, Failure
     if let Some(failure) = shown.err().filter(|failure| !failure.has_code("unknown_attempt")) {
         say(&format!("warning: the log is not shown: {}", failure.message));
     }
-    let ended = wait::wait(client, id, job["submitted_index"].as_u64(), Limit::none()).await;
-    let mut job = ended.map_err(|failure| failure.hint(next_steps(id)))?;
+    let (mut job, result) = match client.end_in(end).await {
+        Some(ended) => ended,
+        None => {
+            let ended = wait::wait(client, id, job["submitted_index"].as_u64(), Limit::none()).await;
+            (ended.map_err(|failure| failure.hint(next_steps(id)))?, Value::Null)
+        }
+    };
+    super::checkpoint_warnings::warn(id, &job);
     // The other lines of the error are the end of the log, which stands right above.
     if is_shown
         && std::io::stderr().is_terminal()
@@ -108,7 +117,7 @@ async fn follow(client: &Client, id: &str, job: &Value) -> Result<Value, Failure
         job["error"]["detail"] =
             detail.lines().take(1).chain(detail.lines().last()).collect::<Vec<_>>().join(": ").into();
     }
-    Ok(job)
+    Ok((job, result))
 }
 
 /// The error of a command that stops waiting for its job.

@@ -21,6 +21,7 @@ use indicatif::ProgressBar;
 use serde_json::{Map, Value, json};
 
 use self::sender::{Item, Sender};
+use super::awaited_end::AwaitedEnd;
 use super::client::Client;
 use super::error::Failure;
 use super::files::{self, Source};
@@ -374,7 +375,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
             () = submission_log::interrupted() => Err(log.interruption()),
         };
     }
-    let (outcomes, log) = submit(&args.job, (spec, sources), args.wait, client, then).await?;
+    let (outcomes, log) = submit(&args.job, (spec, sources), args.wait, None, client, then).await?;
     if log.is_single() {
         outcome::show_one(outcomes, args.wait, client, remote).await
     } else {
@@ -382,8 +383,13 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     }
 }
 
-/// Submits a single job, and returns it.
-pub(super) async fn one(args: &JobArgs, wants_directory: bool, client: &Client) -> Result<Value, Failure> {
+/// Submits a single job, and returns it. Its end may follow in `end`.
+pub(super) async fn one(
+    args: &JobArgs,
+    wants_directory: bool,
+    end: &AwaitedEnd,
+    client: &Client,
+) -> Result<Value, Failure> {
     let mut spec = args.spec(args.earlier(client).await?)?;
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());
@@ -394,7 +400,7 @@ pub(super) async fn one(args: &JobArgs, wants_directory: bool, client: &Client) 
     if sources.len() > 1 {
         return Err(several);
     }
-    let (mut outcomes, _) = submit(args, (spec, sources), false, client, async |outcomes| outcomes).await?;
+    let (mut outcomes, _) = submit(args, (spec, sources), false, Some(end), client, async |outcomes| outcomes).await?;
     outcomes.pop().ok_or(several)?.into_job()
 }
 
@@ -404,6 +410,7 @@ async fn submit(
     args: &JobArgs,
     (mut spec, sources): (Map<String, Value>, Vec<Source>),
     waits: bool,
+    awaited: Option<&AwaitedEnd>,
     client: &Client,
     then: impl AsyncFnOnce(Vec<Outcome>) -> Vec<Outcome>,
 ) -> Result<(Vec<Outcome>, SubmissionLog), Failure> {
@@ -419,7 +426,8 @@ async fn submit(
         for attachment in &attachments {
             attachment.upload(client, true).await?;
         }
-        let sender = Sender::new(client, &spec, module.as_ref(), &attachments, log.is_single());
+        let mut sender = Sender::new(client, &spec, module.as_ref(), &attachments, log.is_single());
+        sender.awaited = awaited;
         let labels =
             labels::of(&sources, &args.named()).into_iter().map(|it| it.filter(|_| !spec.contains_key("name")));
         let outcomes =

@@ -111,7 +111,9 @@ async fn serve(api: Api, request: Request, path: ModelPath) -> Result<Response, 
 /// The error also says whether the job may exist.
 async fn submit_patiently(api: &Api, request: &Request) -> Result<(), (Problem, bool)> {
     let (mut tries, mut may_exist) = (1..3, false);
-    while let Err(problem) = caller::scope(request.caller.caller, submit::one(api.clone(), request.clone())).await {
+    while let Err(problem) =
+        caller::scope(request.caller.caller, submit::accept_one(api.clone(), request.clone())).await
+    {
         may_exist |= problem.code == Code::OutcomeUnknown;
         if problem.code != Code::OutcomeUnknown || tries.next().is_none() {
             return Err((problem, may_exist));

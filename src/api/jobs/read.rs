@@ -17,8 +17,9 @@ use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, history, respond};
 
-/// How long `wait=terminal` waits by default, in seconds.
-const WAIT_DEFAULT: u64 = 30;
+/// How long a request waits for the end of a job.
+pub(super) const WAIT_DEFAULT_SECS: u64 = 30;
+pub(super) const WAIT_MAX_SECS: u64 = 300;
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
@@ -29,7 +30,7 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
         }
         return respond::json(&job);
     }
-    let secs = request.integer("timeout_secs").unwrap_or(WAIT_DEFAULT);
+    let secs = request.integer("timeout_secs").unwrap_or(WAIT_DEFAULT_SECS);
     let _permit = api.waits.take(request.caller.holder())?;
     wait_terminal(&api, id, Duration::from_secs(secs)).await?;
     // This node may not have heard a leader since the wait began.
@@ -45,7 +46,7 @@ async fn job_body(api: &Api, id: JobId) -> Result<JobBody, Problem> {
 }
 
 /// Returns when the job has ended, when the time is up, or if the job is unknown. Fails when the node stops.
-async fn wait_terminal(api: &Api, id: JobId, limit: Duration) -> Result<(), Problem> {
+pub(super) async fn wait_terminal(api: &Api, id: JobId, limit: Duration) -> Result<(), Problem> {
     let ended = api.client().wait_until(|state| state.job(id).is_none_or(|job| job.state.is_final()));
     tokio::select! {
         _ = tokio::time::timeout(limit, ended) => Ok(()),

@@ -12,6 +12,7 @@ use warp::http::HeaderValue;
 use warp::reply::Response;
 
 use super::admission::admit;
+use super::awaited::{Wait, prefers_minimal};
 use super::batch_body::{BatchBody, ItemBody};
 use super::body::JobBody;
 use super::read::{newest_source_of, read_job, unknown};
@@ -27,6 +28,19 @@ const PARSE_INLINE: usize = 64 << 10;
 pub(super) const CANCEL_REASON: &str = "cancelled by the client";
 
 pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
+    let wait = Wait::of(&api, &request)?;
+    let (id, answer) = accept_one(api, request).await?;
+    Ok(continued(answer, wait, vec![id]))
+}
+
+fn continued(answer: Response, wait: Option<Wait>, jobs: Vec<JobId>) -> Response {
+    match wait {
+        Some(wait) => wait.continue_answer(answer, jobs),
+        None => answer,
+    }
+}
+
+pub(super) async fn accept_one(api: Api, request: Request) -> Result<(JobId, Response), Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source);
     let trace = ClientTrace::of(&request);
     let prepaid = Prepaid::of(&api, &request.caller);
@@ -51,7 +65,7 @@ pub async fn one(api: Api, request: Request) -> Result<Response, Problem> {
     trace.iter().for_each(|trace| trace.link([id]));
     let body = read_job(&api, id, JobBody::of).await?.for_caller(&request.caller);
     let answer = respond::created_or_ok(created, &format!("/jobs/{id}"), &body)?;
-    Ok(api.cluster_warning.add_to(&api.context, answer))
+    Ok((id, api.cluster_warning.add_to(&api.context, answer)))
 }
 
 /// The cluster's feature level, as current as these submissions need it.
@@ -128,7 +142,7 @@ async fn accept_retry_or(api: &Api, keyed: bool, id: JobId, refused: Problem) ->
 
 pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, source) = (request.idempotency_key()?, request.caller.source);
-    let trace = ClientTrace::of(&request);
+    let (trace, wait) = (ClientTrace::of(&request), Wait::of(&api, &request)?);
     let lines = media_type(&request.headers).is_some_and(|name| name == "application/x-ndjson");
     let prepaid = Prepaid::of(&api, &request.caller);
     let bounds = Bounds { submission_limits: Prepaid::limits(prepaid, &api), ..Bounds::of(api.limits()) };
@@ -170,9 +184,9 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     let _permit = admit(&api, &request.caller, commands.len())?;
     let replies = commit(&api, commands).await?;
     let sent = ids.iter().zip(&refused).filter(|(_, refused)| refused.is_none());
-    let accepted = sent.zip(&replies).filter(|(_, reply)| reply.is_ok()).map(|((id, _), _)| *id);
-    accepted.clone().for_each(log_submission);
-    trace.iter().for_each(|trace| trace.link(accepted.clone()));
+    let accepted: Vec<JobId> = sent.zip(&replies).filter(|(_, reply)| reply.is_ok()).map(|((id, _), _)| *id).collect();
+    accepted.iter().copied().for_each(log_submission);
+    trace.iter().for_each(|trace| trace.link(accepted.iter().copied()));
     let applied = api.client().read(State::applied);
     let client = api.client().clone();
     let answer = move || {
@@ -180,7 +194,7 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
         respond::json(&BatchBody::of(outcomes(ids, refused, replies), show, applied, &request.id))
     };
     let answer = api.run_blocking(answer).await??;
-    Ok(api.cluster_warning.add_to(&api.context, answer))
+    Ok(continued(api.cluster_warning.add_to(&api.context, answer), wait, accepted))
 }
 
 /// The decisions on a batch: the id of each item, the reason if it is refused, and the commands for the others.
@@ -381,8 +395,7 @@ pub(super) fn created(reply: Reply) -> Result<bool, Problem> {
 /// Blocking, because the job may be in the archive. The state is read once per job instead of through one view for all,
 /// because `apply` must copy what it changes while a view exists.
 fn item_body(client: &consensus::Handle, id: JobId, request: &Request) -> Result<ItemBody, Problem> {
-    let preferences = request.headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
-    let is_minimal = preferences.flat_map(|list| list.split(',')).any(|one| one.trim() == "return=minimal");
+    let is_minimal = prefers_minimal(request);
     let body = |state: &State| {
         let job = state.job(id)?;
         Some(match is_minimal {

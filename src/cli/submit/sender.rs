@@ -8,6 +8,7 @@ use ciro_base::wire::wasm::Module;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
+use crate::awaited_end::AwaitedEnd;
 use crate::client::{Call, Client};
 use crate::error::Failure;
 use crate::files::Source;
@@ -30,6 +31,8 @@ pub struct Sender<'a> {
     payload_max: Cell<u64>,
     takes_labels: Cell<bool>,
     uploads: Semaphore,
+    /// Only for a single job whose command waits for it.
+    pub awaited: Option<&'a AwaitedEnd>,
 }
 
 /// One job of the command.
@@ -53,7 +56,7 @@ impl<'a> Sender<'a> {
     ) -> Self {
         let (payload_max, takes_labels, uploads) =
             (Cell::new(PAYLOAD_MAX), Cell::new(true), Semaphore::new(UPLOADS_MAX));
-        Self { client, spec, module, attachments, is_single, payload_max, takes_labels, uploads }
+        Self { client, spec, module, attachments, is_single, payload_max, takes_labels, uploads, awaited: None }
     }
 
     /// Returns the job. An input is read only now, so only those of active submissions are in memory.
@@ -119,7 +122,8 @@ impl<'a> Sender<'a> {
 
     async fn post_labelled(&self, item: &Item, body: Value) -> Result<Value, Failure> {
         let post = async |body| {
-            Ok(self.client.call_from(item.turn, &Call::post("/jobs").body(body).key(&item.key)).await?.body)
+            let call = Call::post("/jobs").body(body).key(&item.key).awaiting(self.awaited);
+            Ok(self.client.call_from(item.turn, &call).await?.body)
         };
         post_labelled(post, body, item.label.clone(), &self.takes_labels).await
     }
