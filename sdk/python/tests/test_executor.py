@@ -75,7 +75,7 @@ def test_asyncio_and_callbacks_may_use_the_executor(ciro):
     assert answers == ["1"]
 
 
-@pytest.mark.parametrize(("calls", "megabytes"), [(40, 2), pytest.param(1000, 50, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("calls", "megabytes"), [(40, 5), pytest.param(1000, 50, marks=pytest.mark.long)])
 def test_a_large_argument_of_many_calls_is_uploaded_once_and_packages_go_by_themselves(devnet, calls, megabytes):
     sent, array = [], numpy.random.default_rng().random(megabytes * 125_000)
     with Proxy(devnet.urls()[0], up=lambda data: sent.append(len(data)) or data) as proxy, Client(proxy.url) as ciro:

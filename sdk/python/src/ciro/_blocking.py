@@ -177,7 +177,7 @@ class Client:
     def run(self, type: str, input: Input = b"", *, key: str | None = None, **options: Unpack[JobOptions]) -> "Result":
         """Submits a job and waits for its result."""
         with naming_the_job(key) as (key, accepted):
-            job = Job(self, self._loop.run(self._twin._submit(type, input, key, options)))
+            job = Job(self, self._loop.run(self._twin._submit(type, input, key, options, is_awaited=True)))
             accepted.append(job.id)
             return job.result()
 

@@ -19,7 +19,7 @@ from ._functions.function import AsyncFunction, P, R
 from ._functions.launcher import Launcher
 from ._functions.options import FunctionOptions
 from ._interrupts import Notice, name_submitted, waiting
-from ._jobs import AsyncJob, AsyncJobs, jobs_of
+from ._jobs import AsyncJob, AsyncJobs, jobs_of, post_job
 from ._keyed import MapSize, error_if_incomplete, find_map, size_of
 from ._map import LABEL_LEVEL, Mapper, groups, size_of_inputs
 from ._results import AsyncResult
@@ -117,7 +117,7 @@ class AsyncClient:
     ) -> AsyncResult:
         """Submits a job and waits for its result."""
         with naming_the_job(key) as (key, accepted):
-            job = await self._submit(type, input, key, options)
+            job = await self._submit(type, input, key, options, is_awaited=True)
             accepted.append(job.id)
             return await job.result()
 
@@ -163,12 +163,13 @@ class AsyncClient:
                 mapper.label(mapper.key, size)
         return mapper
 
-    async def _submit(self, type: str, input: Input, key: str, options: JobOptions) -> AsyncJob:
+    async def _submit(
+        self, type: str, input: Input, key: str, options: JobOptions, *, is_awaited: bool = False
+    ) -> AsyncJob:
         common = await common_fields(type, options, self._uploads, self._transport)
         body = await submission(common, input, self._uploads)
         header = key if re.fullmatch("[!-~]{1,255}", key) else hashlib.sha256(key.encode()).hexdigest()
-        headers = {"Content-Type": "application/json", "Idempotency-Key": header}
-        return self.job((await self._transport.call("POST", "/jobs", body=body, headers=headers))["id"])
+        return await post_job(self._transport, self._ends, body, header, is_awaited)
 
 
 @contextlib.contextmanager

@@ -10,11 +10,12 @@ Invariants
 import asyncio
 import contextlib
 import json
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, NamedTuple
 
 import aiohttp
 
+from ._awaited import Answer
 from ._errors import CiroError, Unreachable
 from ._tasks import in_order
 from ._transport import BROKEN, Retries, Transport
@@ -30,12 +31,24 @@ class End(NamedTuple):
     state: str
     # A node that has applied this index of the log knows of the end.
     log_index: int
+    # As `GET /jobs/{id}/result` has it, if it came with the end.
+    result: Any = None
 
 
 class _Wait(NamedTuple):
     end: "asyncio.Future[End]"
     # The job had not ended at this index of the log. An earlier end was undone by a retry.
     open_at: int
+
+
+def _closed() -> CiroError:
+    return CiroError("closed", "the client is closed")
+
+
+def _fail(end: "asyncio.Future[End]", error: BaseException) -> None:
+    end.set_exception(error)
+    # Nobody may wait for it any more, which asyncio would report.
+    end.exception()
 
 
 class Ends:
@@ -50,12 +63,37 @@ class Ends:
         self._position: int | None = None
         self._gaps = 0
         self._closing: asyncio.TimerHandle | None = None
+        self._answers: set[Answer] = set()
+        self._readers: set[asyncio.Task[End]] = set()
 
     async def close(self) -> None:
-        stream = self._stream
-        self._stop(CiroError("closed", "the client is closed"))
-        if stream:
-            await asyncio.wait([stream])
+        tasks = [task for task in (self._stream, *self._readers) if task]
+        self._stop(_closed())
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
+
+    def answer(self) -> Answer | None:
+        """For a submission that begins now, and whose caller waits for the result. None if too many do."""
+        answer = Answer(self._transport, self._answers)
+        return answer if answer.has_room() else None
+
+    def read_by(self, reader: Coroutine[Any, Any, End]) -> "asyncio.Future[End]":
+        """The end that a coroutine finds. It runs until then, or until the client is closed."""
+        end: asyncio.Future[End] = asyncio.get_running_loop().create_future()
+
+        def finish(task: "asyncio.Task[End]") -> None:
+            self._readers.remove(task)
+            if error := _closed() if task.cancelled() else task.exception():
+                _fail(end, error)
+            else:
+                end.set_result(task.result())
+
+        task = asyncio.create_task(reader)
+        self._readers.add(task)
+        task.add_done_callback(finish)
+        return end
 
     async def of(self, job_id: str) -> "asyncio.Future[End]":
         if job_id in self._awaited:
@@ -124,9 +162,7 @@ class Ends:
         self._opened.set()
         awaited, self._awaited = self._awaited, {}
         for end, _ in awaited.values():
-            end.set_exception(error)
-            # Nobody may wait for it any more, which asyncio would report.
-            end.exception()
+            _fail(end, error)
 
     async def _follow(self, opened: asyncio.Event) -> None:
         retries = Retries(self._transport.patience)

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Any, Literal, NoReturn, TypeVar, overload
 
 from . import _logs
-from ._ends import REMOVED, End, Ends
+from ._awaited import Answer
+from ._ends import FINAL, REMOVED, End, Ends
 from ._errors import ApiError, CiroError, JobFailed
 from ._interrupts import Notice, cancel_by_key, each_async, waiting
 from ._keyed import UNKNOWN_JOB, Keyed, repeats_of
@@ -100,7 +101,7 @@ class AsyncJob(JobId):
                 raise self._removal()
             query = {"min_index": end.log_index}
             if end.state == "completed":
-                answer = await self._transport.call("GET", f"/jobs/{self.id}/result", query)
+                answer = end.result or await self._transport.call("GET", f"/jobs/{self.id}/result", query)
                 return AsyncResult(self._transport, self.id, answer)
             job = await self._transport.call("GET", f"/jobs/{self.id}", query)
             # Or it was retried meanwhile.
@@ -164,6 +165,16 @@ class AsyncJob(JobId):
             end = self._end = await self._read_end()
         return end
 
+    def _expect_end_in(self, answer: Answer) -> None:
+        async def read() -> End:
+            line = await answer.last_line()
+            if line.get("state") in FINAL:
+                return End(line["state"], line["applied_index"], line.get("result"))
+            # Others may wait for the same future.
+            return await asyncio.shield(await self._read_end())
+
+        self._end = self._ends.read_by(read())
+
     async def _read_end(self) -> "asyncio.Future[End]":
         try:
             return await self._ends.of(self.id)
@@ -192,6 +203,16 @@ class AsyncJob(JobId):
         failure.job_id, failure.state = self.id, job["state"]
         failure.log = await _logs.tail(self._transport, self.id) if job["attempt"] else ""
         return failure
+
+
+async def post_job(transport: Transport, ends: Ends, body: bytes, key: str, is_awaited: bool) -> AsyncJob:
+    """With `is_awaited`, the result may come in the same answer."""
+    headers = {"Content-Type": "application/json", "Idempotency-Key": key}
+    if not (answer := is_awaited and ends.answer()):
+        return AsyncJob(transport, ends, (await transport.call("POST", "/jobs", body=body, headers=headers))["id"])
+    job = AsyncJob(transport, ends, (await answer.post("/jobs", body, headers))["id"])
+    job._expect_end_in(answer)
+    return job
 
 
 def jobs_of(transport: Transport, ends: Ends, found: Keyed) -> list[AsyncJob]:

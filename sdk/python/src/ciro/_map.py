@@ -16,10 +16,11 @@ import uuid
 from collections.abc import Iterable, Iterator, Sized
 from typing import Any
 
+from ._awaited import Answer
 from ._ends import Ends
 from ._errors import ApiError, SubmissionRefused
 from ._interrupts import cancel_by_key, name_submitted
-from ._jobs import AsyncJob
+from ._jobs import AsyncJob, post_job
 from ._keyed import MapSize, error_if_incomplete, find_map, key_at, size_of
 from ._submission import Input, submission
 from ._tasks import in_order
@@ -91,6 +92,8 @@ class Mapper:
         # The number of jobs that the key had before, once that was asked.
         self._existing: int | None = None if key else 0
         self._removed: ApiError | None = None
+        # The map has one job, and the caller waits for its result at once.
+        self.is_awaited = False
 
     def label(self, key: str | None, size: MapSize | None) -> None:
         """Gives the jobs their map's name and size. Labels do not count towards a batch's bytes, and change no id."""
@@ -184,9 +187,8 @@ class Mapper:
         self._removed = error
 
     async def _post_alone(self, body: bytes, position: int) -> list[Any]:
-        headers = {"Content-Type": "application/json", "Idempotency-Key": key_at(self.key, position)}
-        job = await self._transport.call("POST", "/jobs", body=body, headers=headers)
-        self._jobs[position] = AsyncJob(self._transport, self._ends, job["id"])
+        key = key_at(self.key, position)
+        self._jobs[position] = await post_job(self._transport, self._ends, body, key, self.is_awaited)
         return []
 
     async def _submit(self, lines: list[bytes], start: int, first: int) -> None:
@@ -221,6 +223,8 @@ class Mapper:
         """Notes the accepted jobs, and returns the refused items."""
         key = key_at(self.key, start)
         headers = {"Content-Type": "application/x-ndjson", "Idempotency-Key": key, "Prefer": "return=minimal"}
+        if awaited := self.is_awaited and self._ends.answer():
+            return await self._post_awaited(awaited, body, headers)
         query = {"first_index": first} if first else None
         async with self._ends.listening() as is_unbroken:
             answer = await self._transport.call("POST", "/jobs/batch", query, body=body, headers=headers)
@@ -231,6 +235,15 @@ class Mapper:
                     end = self._ends.expect(job["id"], job["state"], answer["applied_index"]) if is_unbroken() else None
                     self._jobs[start + first + item["index"]] = AsyncJob(self._transport, self._ends, job["id"], end)
         return [item for item in answer["results"] if item["status"] >= 400]
+
+    async def _post_awaited(self, answer: Answer, body: bytes, headers: dict[str, str]) -> list[Any]:
+        (item,) = (await answer.post("/jobs/batch", body, headers))["results"]
+        if item["status"] >= 400:
+            answer.close()
+            return [item]
+        self._jobs[0] = AsyncJob(self._transport, self._ends, item["id"])
+        self._jobs[0]._expect_end_in(answer)
+        return []
 
 
 def _refusal(item: Any, index: int) -> SubmissionRefused:

@@ -131,6 +131,7 @@ class AsyncResult(ResultFields, Download):
         super().__init__(transport, f"/jobs/{job_id}/output", answer["output_sha256"], size, inline)
         self.job_id, self.attempt, self.worker_id = job_id, answer["attempt"], answer["worker_id"]
         self.duration_ms, self._answer = answer["duration_ms"], answer
+        self._has_empty_log = bool(answer.get("log_is_empty"))
         signed = uuid.UUID(job_id).bytes + self.attempt.to_bytes(4, "big") + bytes.fromhex(self.sha256)
         if not has_signed(self.worker_id, b"ciro-result-v1\0" + signed, base64.b64decode(answer["signature"])):
             raise VerificationError("wrong_signature", f"the result of job {job_id} is not signed by its worker")

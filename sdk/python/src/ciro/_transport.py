@@ -15,7 +15,7 @@ import logging
 import os
 import random
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -49,6 +49,9 @@ _FIRST_PATIENCE_SECS = 2
 # For requests that are answered at once. Those that wait have their own connections, so they hold up no other.
 _CONNECTIONS_MAX = 80
 
+# Takes a successful answer, returns the part of its body that has the JSON, and closes the answer later.
+Reader = Callable[[aiohttp.ClientResponse], Awaitable[bytes]]
+
 
 class Transport:
     def __init__(self, cluster: Cluster, patience: float) -> None:
@@ -78,10 +81,11 @@ class Transport:
         headers: Mapping[str, str] | None = None,
         patience: float | None = None,
         repeats_breaks: bool = True,
+        read: Reader | None = None,
     ) -> Any:
         """Returns the answer's JSON. Without `repeats_breaks`, a broken connection raises Unreachable at once."""
         await self._log_in()
-        return await self._repeat(method, path, query, body, headers or {}, patience, False, repeats_breaks)
+        return await self._repeat(method, path, query, body, headers or {}, patience, False, repeats_breaks, read)
 
     async def open(
         self, path: str, query: Mapping[str, str | int] | None = None, headers: Mapping[str, str] | None = None
@@ -143,6 +147,7 @@ class Transport:
         patience: float | None,
         is_stream: bool,
         repeats_breaks: bool = True,
+        read: Reader | None = None,
     ) -> Any:
         retries = Retries(self.patience if patience is None else patience, len(self._nodes))
         distrusted: set[str] = set()
@@ -153,8 +158,8 @@ class Transport:
                 response = await self._send(node, method, path, query, body, headers)
                 if response.status < 300 and is_stream:
                     return response
-                async with response:
-                    answer = _parse(node, response.status, await response.read())
+                content = await (read if read and response.status < 300 else _read_all)(response)
+                answer = _parse(node, response.status, content)
                 if not isinstance(answer, CiroError):
                     return answer
                 error, seconds = answer, response.headers.get("Retry-After", "")
@@ -194,7 +199,7 @@ class Transport:
     ) -> aiohttp.ClientResponse:
         if self._is_closed:
             raise CiroError("closed", "the client is closed")
-        waits = path == "/events" or (query is not None and ("wait" in query or query.get("follow") == "true"))
+        waits = _is_wait(path, query or {}, headers)
         if waits not in self._pools:
             connector = aiohttp.TCPConnector(limit=0 if waits else _CONNECTIONS_MAX)
             self._pools[waits] = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
@@ -219,7 +224,8 @@ class Transport:
             allow_redirects=False,
             timeout=aiohttp.ClientTimeout(total=total, sock_connect=_CONNECT_SECS, sock_read=_SILENCE_SECS),
         )
-        self._note_session(response.headers)
+        if (index := response.headers.get("X-Ciro-Applied-Index", "")).isdigit():
+            self.note_session(response.headers.get("X-Ciro-Session", ""), int(index))
         if response.status < 300:
             self._follow(node, response.headers.get(MEMBERS))
         for warning in set(response.headers.getall("X-Ciro-Warning", [])) - self._warnings:
@@ -227,13 +233,21 @@ class Transport:
             log.warning("%s", warning)
         return response
 
-    def _note_session(self, headers: Mapping[str, str]) -> None:
+    def note_session(self, session: str, index: int) -> None:
         """Answers arrive in any order, so the session of the newest state is kept."""
-        index = headers.get("X-Ciro-Applied-Index", "")
-        if index.isdigit():
-            self._has_answered = True
-            if int(index) >= self._session_index:
-                self._session, self._session_index = headers.get("X-Ciro-Session", ""), int(index)
+        self._has_answered = True
+        if index >= self._session_index:
+            self._session, self._session_index = session, index
+
+
+def _is_wait(path: str, query: Mapping[str, str | int], headers: Mapping[str, str]) -> bool:
+    awaits_result = "await-result" in headers.get("Prefer", "")
+    return path == "/events" or "wait" in query or query.get("follow") == "true" or awaits_result
+
+
+async def _read_all(response: aiohttp.ClientResponse) -> bytes:
+    async with response:
+        return await response.read()
 
 
 async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:

@@ -9,7 +9,7 @@ from .._blocking import Client, Job, Jobs
 from .._errors import CiroError
 from .._interrupts import each, waiting
 from .calls import AsyncCall, AsyncCalls, Group, Table
-from .function import P, R, Wrapper, arguments_of
+from .function import Arguments, P, R, Wrapper, arguments_of
 from .options import FunctionOptions
 
 
@@ -91,11 +91,11 @@ class Function(Wrapper[P, R]):
 
     def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function on a worker, shows what it prints, and returns its result or raises its exception."""
-        return self.submit(*args, **kwargs).result()
+        return self._call((args, kwargs), is_awaited=True).result()
 
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Returns when the cluster has the call on disk."""
-        return Call(self._client, AsyncCall(self._run(self._start([(args, kwargs)], is_single_call=True))))
+        return self._call((args, kwargs), is_awaited=False)
 
     def map(
         self,
@@ -121,6 +121,10 @@ class Function(Wrapper[P, R]):
         """Runs the failed calls of the map with this key once more. See `AsyncFunction.repeat_failed`."""
         found = self._run(self._start(arguments_of(items), key, batch, budget, None, only_finds=True))
         return Calls(self._client, found).repeat_failed(return_exceptions=return_exceptions)
+
+    def _call(self, arguments: Arguments, is_awaited: bool) -> Call[R]:
+        calls = self._run(self._start([arguments], is_single_call=True, is_awaited=is_awaited))
+        return Call(self._client, AsyncCall(calls))
 
     def _run(self, submission: Coroutine[Any, Any, AsyncCalls[R]]) -> AsyncCalls[R]:
         """After Ctrl-C, it waits until the submission has named its jobs, and passes them on to the caller."""

@@ -300,11 +300,12 @@ class AsyncCalls(Generic[R]):
             result = await job.result()
         except JobFailed as failure:
             result = failure
-        if follower and job.id not in self._printed:
+        is_first = isinstance(result, AsyncResult) and result.attempt == 1 and not is_compared(self._options)
+        is_silent = is_first and isinstance(result, AsyncResult) and result._has_empty_log
+        if follower and (is_silent or job.id not in self._printed):
             follower.cancel()
             follower = None
-        if self._options.get("prints", True):
-            is_first = isinstance(result, AsyncResult) and result.attempt == 1 and not is_compared(self._options)
+        if self._options.get("prints", True) and not is_silent:
             lines = _logs.of_first_attempt(job._transport, job.id) if is_first else job.logs()
             with contextlib.suppress(asyncio.TimeoutError):
                 await asyncio.wait_for(follower or self._print(job, lines), _PRINTS_SECS)

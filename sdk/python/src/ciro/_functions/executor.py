@@ -49,8 +49,9 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _WORKERS_MIN = 8
-# Calls are grouped up to about this time for each job, and up to this number.
+# Calls are grouped up to about this time and these bytes of arguments for each job, and up to this number.
 _JOB_SECS = 1
+_JOB_BYTES = 16 << 20
 _CALLS_MAX = 5000
 _FUNCTIONS_KEPT = 256
 _KEEP_WARM_SECS = 60
@@ -314,19 +315,20 @@ class Executor(concurrent.futures.Executor):
         kind, waiting = next(iter(self._waiting.items()))
         share = math.ceil(len(waiting) / self._max_workers)
         size = max(kind.chunksize, min(int(_JOB_SECS / kind.function.secs_per_call), share, _CALLS_MAX))
-        job = _Job(kind, [])
-        while waiting and len(job.calls) < size:
+        job, input_bytes = _Job(kind, []), 0
+        while waiting and len(job.calls) < (size if input_bytes < _JOB_BYTES else kind.chunksize):
             call = waiting.popleft()
-            job.calls += [call] if call.future.set_running_or_notify_cancel() else []
+            if call.future.set_running_or_notify_cancel():
+                job.calls.append(call)
+                input_bytes += len(call.arguments) if isinstance(call.arguments, bytes) else 0
         if not waiting:
             del self._waiting[kind]
         if job.calls:
             self._running.add(job)
             function, groups = kind.function, [[call.arguments for call in job.calls]]
             work = Work(function.name, function.pickled, function.pickling.captured.copy(), groups, self._options)
-            run = self._client._loop.start(
-                self._run(work._replace(large=kind.large, pool=self._pool, own=kind.own), job)
-            )
+            work = work._replace(large=kind.large, pool=self._pool, own=kind.own, is_awaited=True)
+            run = self._client._loop.start(self._run(work, job))
             run.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, run)))
 
     async def _run(self, work: Work, job: _Job) -> Group:

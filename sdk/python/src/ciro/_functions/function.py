@@ -85,6 +85,7 @@ class Wrapper(Generic[P, R]):
         *,
         only_finds: bool = False,
         is_single_call: bool = False,
+        is_awaited: bool = False,
     ) -> Coroutine[Any, Any, AsyncCalls[R]]:
         """Pickles everything now, in the caller's thread. The coroutine submits the jobs, or only finds them."""
         pickling, options, name = Pickling(), self._options, getattr(self._function, "__name__", "function")
@@ -95,7 +96,8 @@ class Wrapper(Generic[P, R]):
             parameters.append(dict(zip(names, args, strict=False), **kwargs))
         if options.get("keep_warm"):
             pickling.note_argument_classes()
-        template = Work(name, function, pickling.captured, [], options, budget, is_single_call=is_single_call)
+        template = Work(name, function, pickling.captured, [], options, budget)
+        template = template._replace(is_single_call=is_single_call, is_awaited=is_awaited)
 
         def work_for(places: Sequence[int]) -> Work:
             size = group_size(len(places), batch, options)
@@ -138,7 +140,7 @@ class Wrapper(Generic[P, R]):
 class AsyncFunction(Wrapper[P, R]):
     async def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function on a worker, shows what it prints, and returns its result or raises its exception."""
-        return await (await self.submit(*args, **kwargs)).result()
+        return await AsyncCall(await self._start([(args, kwargs)], is_single_call=True, is_awaited=True)).result()
 
     async def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncCall[R]:
         """Returns when the cluster has the call on disk."""

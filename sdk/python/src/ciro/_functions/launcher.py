@@ -72,6 +72,8 @@ class Work(NamedTuple):
     mark: Mark | None = None
     first_key: str = ""
     is_single_call: bool = False
+    # It is one job, and the caller waits for its result at once.
+    is_awaited: bool = False
 
     def size(self) -> MapSize | None:
         return MapSize(sum(map(len, self.groups)), len(self.groups[0])) if self.groups else None
@@ -197,6 +199,7 @@ class Launcher:
         if await self.has_level(LABEL_LEVEL):
             name = work.pool.id if work.pool else work.first_key or key
             mapper.label(None if work.is_single_call else name, work.size())
+            mapper.is_awaited = work.is_awaited
         try:
             for portion in groups(differences.input_of(settings, calls) for calls in work.groups):
                 await mapper.add(portion)

@@ -1,4 +1,7 @@
-"""The large values of an executor's calls. Each becomes a shared file, so that it is uploaded once.
+"""The large values of an executor's calls. One that several calls get becomes a shared file, which is uploaded once.
+
+Calls with other shared files need another process. So a value that is seen for the first time stays in the call's
+input, unless a second upload would take long.
 
 The file has the memory of an array, then the value's pickle without that memory, and last the length of the pickle.
 """
@@ -9,6 +12,8 @@ import weakref
 from typing import Any
 
 _BYTES_MIN = 256 << 10
+_ALWAYS_SHARED_BYTES = 4 << 20
+_SEEN_MAX = 10_000
 
 
 class Large:
@@ -21,6 +26,17 @@ class Large:
 _by_digest: "weakref.WeakValueDictionary[str, Large]" = weakref.WeakValueDictionary()
 # What each value was when it was last seen. To compare it with that is much faster than its digest.
 _by_id: "weakref.WeakValueDictionary[int, Large]" = weakref.WeakValueDictionary()
+# The digests of the newest values.
+_seen: dict[str, None] = {}
+
+
+def is_shared(large: Large) -> bool:
+    """Notes that a call has got the value."""
+    was_seen = large.sha256 in _seen
+    _seen[large.sha256] = None
+    if len(_seen) > _SEEN_MAX:
+        del _seen[next(iter(_seen))]
+    return was_seen or len(large.content) >= _ALWAYS_SHARED_BYTES
 
 
 def large_of(value: Any) -> Large | None:

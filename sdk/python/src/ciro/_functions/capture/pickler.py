@@ -20,7 +20,7 @@ import cloudpickle
 from ..on_worker._ciro.namespaces import name_of
 from . import refusals, stand_ins
 from .captured import Captured
-from .large import Large, large_of
+from .large import Large, is_shared, large_of
 from .stand_ins import defining_modules
 
 IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
@@ -58,9 +58,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             name = len(self._named), type(value), sorted(value, key=repr)
         elif self._large is not None and len(self._large) < _LARGE_MAX and (large := large_of(value)):
             refusals.check(value)
-            self._large.append(large)
             self._captured.modules.add(type(value).__module__)
-            name = len(self._named), None, large.sha256
+            name = (len(self._named), None, large.sha256) if is_shared(large) else None
+            self._large += [large] if name else []
         else:
             return None
         self._named[id(value)] = name, value
