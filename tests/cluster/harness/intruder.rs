@@ -94,6 +94,7 @@ pub fn signed(job: JobId, attempt: u32, output: &[u8], signature: Bytes) -> prot
         signature,
         kept_size: 0,
         raised_calls: 0,
+        has_empty_log: false,
     };
     proto::Report { attempt: Some(wire::attempt_ref(job, attempt)), outcome: Some(Outcome::Output(output)) }
 }
