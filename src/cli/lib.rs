@@ -75,6 +75,7 @@ mod rerun;
 mod restore;
 mod restore_files;
 mod run;
+mod runtime;
 mod saved;
 mod series;
 mod server_setup;

@@ -139,18 +139,11 @@ pub fn run(args: Args) -> Result<(), Failure> {
     }
     // Each worker needs a socket, and there may be thousands.
     telemetry::raise_file_limit(u64::MAX);
-    let runtime = runtime()?;
+    let runtime = crate::runtime::for_service()?;
     let ended = runtime.block_on(node::run(config, args.joins(), password));
     // The process must not wait for blocking tasks that hang on a broken disk.
     runtime.shutdown_background();
     ended.map_err(|error| Failure::new(Kind::Failed, error::chain(&error)))
-}
-
-/// Idle threads take blocking tasks in turn. With tokio's limit of 10 s, a few tasks per second would keep all
-/// threads of the largest burst alive.
-fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    let idle_limit = std::time::Duration::from_millis(100);
-    tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("ciro").thread_keep_alive(idle_limit).build()
 }
 
 /// Whether the environment variable for `--invitation` is set.

@@ -135,7 +135,7 @@ fn start(args: &Args) -> anyhow::Result<ExitCode> {
     // A worker that has lost one of its tasks would accept jobs and not finish them.
     telemetry::abort_on_panic(|| false);
     telemetry::raise_file_limit(FILES);
-    let runtime = tokio::runtime::Runtime::new().context("start runtime")?;
+    let runtime = crate::runtime::for_service().context("start runtime")?;
     let code = runtime.block_on(run(settings, SimulationConfig::of(&args.simulate)));
     runtime.shutdown_background();
     code
