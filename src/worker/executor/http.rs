@@ -162,7 +162,7 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
     }
     let whole = match read(response, limit, &work.log).await {
         Ok(None) => return Err(too_large()),
-        Ok(Some(body)) if server.models.is_some() => whole_answer(body),
+        Ok(Some(body)) if let Some(models) = &server.models => whole_answer(body, models.with_ollama(|_| ()).is_some()),
         Ok(Some(body)) => Ok(body),
         Err(failure) => Err(failure),
     };
@@ -172,8 +172,15 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
     }
 }
 
-fn whole_answer(body: Bytes) -> Result<Bytes, Failure> {
-    let Err(flaw) = answer::judge(&body) else { return Ok(body) };
+/// Ollama counts the prompt of every answer that it finishes. It calls a response `completed` also if it has not.
+fn whole_answer(body: Bytes, is_ollama: bool) -> Result<Bytes, Failure> {
+    let flaw = match answer::judge(&body) {
+        Ok(usage) if is_ollama && body.starts_with(b"{") && usage.input.is_none() && usage.output > 0 => {
+            answer::Flaw::Malformed("Ollama has broken off its answer")
+        }
+        Ok(_) => return Ok(body),
+        Err(flaw) => flaw,
+    };
     let (code, mut detail, retryable) = flaw.failure();
     if matches!(flaw, answer::Flaw::Malformed(_)) && !body.is_empty() {
         detail += &format!("; it begins with {:?}", String::from_utf8_lossy(&body[..body.len().min(EXCERPT_MAX)]));
@@ -241,6 +248,13 @@ fn cause(error: &reqwest::Error) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn a_response_without_counted_tokens_is_whole_unless_it_is_ollamas() {
+        let body = r#"{"status": "completed", "output": [{"text": "aaaaaaaa"}], "usage": {"input_tokens": 0}}"#;
+        let code = |is_ollama| super::whole_answer(body.into(), is_ollama).err().map(|failure| failure.code);
+        assert_eq!([false, true].map(code), [None, Some("bad_answer")]);
+    }
+
     use ciro_base::clock;
     use ciro_base::model::refusal::BODY_MAX;
     use ciro_domain::{Digest, JobId};

@@ -117,6 +117,12 @@ struct Tool {
     kind: String,
 }
 
+/// For llama.cpp, a list of prompts may mix texts, lists and objects.
+fn has_several_prompts(fields: &Fields) -> bool {
+    let items = fields.get("prompt").and_then(|prompt| serde_json::from_str::<Vec<&RawValue>>(prompt.get()).ok());
+    items.is_some_and(|items| items.iter().filter(|item| item.get().starts_with(['"', '[', '{'])).count() > 1)
+}
+
 /// What decides about the fields of one request.
 pub(super) struct Screen<'a> {
     /// The owner's exceptions.
@@ -152,9 +158,10 @@ impl Screen<'_> {
     /// # Errors
     ///
     /// The request has several answers, of which the server's usage would count only one.
-    pub fn check_answers(&self, demand: &Demand, counts_one_answer: bool) -> Result<(), String> {
+    pub fn check_answers(&self, fields: &Fields, demand: &Demand, counts_one_answer: bool) -> Result<(), String> {
         let is_allowed = self.allowed.iter().any(|allowed| allowed.eq_ignore_ascii_case("n"));
-        if self.is_paid_by_tokens && counts_one_answer && demand.answers() > 1 && !is_allowed {
+        let has_several = || demand.answers() > 1 || has_several_prompts(fields);
+        if self.is_paid_by_tokens && counts_one_answer && !is_allowed && has_several() {
             return Err(
                 "this worker's server counts the tokens of only one answer: send one prompt with n=1".to_owned()
             );

@@ -56,7 +56,7 @@ impl Server {
         let screen = Screen { allowed: &models.rules.allowed_fields, is_paid_by_tokens: limits.is_some() };
         let is_screened = screen.apply(&mut fields).map_err(refused)?;
         screen.check_nested(&demand).map_err(refused)?;
-        screen.check_answers(&demand, offer.counts_one_answer).map_err(refused)?;
+        screen.check_answers(&fields, &demand, offer.counts_one_answer).map_err(refused)?;
         check_urls(&urls_after(is_screened, &fields, &demand), models.rules.allows_private_urls).await?;
 
         let paid = limits.map(|limits| paid_for_each(&demand, *path, limits)).transpose()?;
@@ -203,10 +203,13 @@ mod tests {
     fn several_answers_are_refused_if_their_bill_would_count_one() {
         let passes = |body: &str, allowed: &[String], counts_one_answer| {
             let screen = Screen { allowed, is_paid_by_tokens: true };
-            screen.check_answers(&Demand::of(body.as_bytes()).unwrap(), counts_one_answer).is_ok()
+            let (fields, demand) = (serde_json::from_str(body).unwrap(), Demand::of(body.as_bytes()).unwrap());
+            screen.check_answers(&fields, &demand, counts_one_answer).is_ok()
         };
         let bodies = [r#"{"n":1,"prompt":["a"]}"#, r#"{"n":2}"#, r#"{"prompt":["a","b"]}"#];
         assert_eq!(bodies.map(|body| passes(body, &[], true)), [true, false, false]);
+        let mixed = [r#"{"prompt":[1,"a",2]}"#, r#"{"prompt":["a",[5]]}"#, r#"{"prompt":[{"a":1}, {"a":2}]}"#];
+        assert_eq!(mixed.map(|body| passes(body, &[], true)), [true, false, false]);
         assert!(passes(bodies[1], &[], false) && passes(bodies[1], &["n".to_owned()], true));
     }
 
