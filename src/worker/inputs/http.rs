@@ -77,13 +77,16 @@ async fn read_rest(
     if let Some(length) = response.content_length().filter(|_| !is_part) {
         sink.expect("the server's answer", length)?;
     }
+    // Without a length, a break looks like the end. A range shows which it was.
+    let has_ranges = response.headers().get(header::ACCEPT_RANGES).is_some_and(|unit| unit == "bytes");
+    let may_be_part = is_part || (has_ranges && response.content_length().is_none());
     while let Some(bytes) = next_bytes(policy, &mut response).await? {
         let known = usize::try_from(sink.draft.size() - position).unwrap_or(usize::MAX);
         sink.write(bytes.get(known..).unwrap_or_default()).await?;
         position += bytes.len() as u64;
         progress.note(sink.draft.size())?;
     }
-    let lacks_rest = is_part && sink.size.is_some_and(|size| position < size);
+    let lacks_rest = may_be_part && sink.size.is_some_and(|size| position < size);
     if lacks_rest { Err(unreachable("the server has sent only a part").into()) } else { Ok(()) }
 }
 

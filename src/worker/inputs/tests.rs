@@ -64,7 +64,7 @@ async fn serve(mut connection: Connection, earlier: usize) -> std::io::Result<()
         "/other" => sized(b"other bytes, as long.", BYTES.len()),
         "/short" => sized(&BYTES[..5], 5),
         "/torn" => sized(&BYTES[..5], BYTES.len()),
-        "/breaks" if from > 0 => {
+        "/breaks" | "/no-length" if from > 0 => {
             let head = format!(
                 "HTTP/1.1 206 Part\r\nContent-Range: bytes {from}-20/21\r\nContent-Length: {}\r\n\r\n",
                 21 - from
@@ -72,6 +72,7 @@ async fn serve(mut connection: Connection, earlier: usize) -> std::io::Result<()
             [head.as_bytes(), &BYTES[from..BYTES.len().min(from + 5)]].concat()
         }
         "/breaks" => sized(&BYTES[..5], BYTES.len()),
+        "/no-length" => [b"HTTP/1.1 200 OK\r\nAccept-Ranges: bytes\r\n\r\n", &BYTES[..5]].concat(),
         "/no-ranges" => sized(if from > 0 { BYTES } else { &BYTES[..5] }, BYTES.len()),
         "/busy" => response(429, &["retry-after: 3600"], ""),
         "/slow-down" if earlier < 2 => status(503),
@@ -284,7 +285,9 @@ async fn a_download_continues_where_it_broke_and_fails_only_without_progress() {
     let bench = bench(|policy| policy.idle = Duration::from_secs(2));
     assert_eq!(bench.bring(&server.url("/breaks")).await.unwrap(), BYTES);
     assert_eq!(server.asked.load(std::sync::atomic::Ordering::SeqCst), 5);
-    assert_eq!(bench.bring(&server.url("/no-ranges")).await.unwrap(), BYTES);
+    for path in ["/no-ranges", "/no-length"] {
+        assert_eq!(bench.bring(&server.url(path)).await.unwrap(), BYTES, "{path}");
+    }
     for path in ["/torn", "/busy"] {
         assert_eq!(bench.code(&server.url(path)).await, ("input_unreachable", true), "{path}");
     }
