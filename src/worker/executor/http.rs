@@ -19,13 +19,13 @@ mod ollama;
 mod ollama_library;
 mod readiness;
 mod requests;
+mod whole;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ciro_base::model::answer;
 use ciro_base::model::refusal::{READ_MAX, Refusal};
 use ciro_base::{egress, wire};
 use parking_lot::Mutex;
@@ -45,9 +45,6 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
 /// The code of a failure before the request was sent.
 const UNREACHABLE: &str = "http_unreachable";
-
-/// Bytes of a malformed answer that its error shows.
-const EXCERPT_MAX: usize = 100;
 
 /// The HTTP server for jobs of one type.
 #[derive(Clone, Debug)]
@@ -162,7 +159,7 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
     }
     let whole = match read(response, limit, &work.log).await {
         Ok(None) => return Err(too_large()),
-        Ok(Some(body)) if let Some(models) = &server.models => whole_answer(body, models.with_ollama(|_| ()).is_some()),
+        Ok(Some(body)) if server.models.is_some() => whole::check(body, server.counts_every_prompt(work)),
         Ok(Some(body)) => Ok(body),
         Err(failure) => Err(failure),
     };
@@ -170,22 +167,6 @@ async fn ask(server: &Server, work: &Attempt, output_max: u64) -> Result<Bytes, 
         Ok(body) => Ok(body),
         Err(failure) => Err(server.unless_restarting(failure, work.key.1).await),
     }
-}
-
-/// Ollama counts the prompt of every answer that it finishes. It calls a response `completed` also if it has not.
-fn whole_answer(body: Bytes, is_ollama: bool) -> Result<Bytes, Failure> {
-    let flaw = match answer::judge(&body) {
-        Ok(usage) if is_ollama && body.starts_with(b"{") && usage.input.is_none() && usage.output > 0 => {
-            answer::Flaw::Malformed("Ollama has broken off its answer")
-        }
-        Ok(_) => return Ok(body),
-        Err(flaw) => flaw,
-    };
-    let (code, mut detail, retryable) = flaw.failure();
-    if matches!(flaw, answer::Flaw::Malformed(_)) && !body.is_empty() {
-        detail += &format!("; it begins with {:?}", String::from_utf8_lossy(&body[..body.len().min(EXCERPT_MAX)]));
-    }
-    Err(Failure { retryable, ..Failure::permanent(code, detail) })
 }
 
 /// Reads the body, and copies it to the log as it arrives. `None` if it is longer than `limit`.
@@ -248,13 +229,6 @@ fn cause(error: &reqwest::Error) -> String {
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn a_response_without_counted_tokens_is_whole_unless_it_is_ollamas() {
-        let body = r#"{"status": "completed", "output": [{"text": "aaaaaaaa"}], "usage": {"input_tokens": 0}}"#;
-        let code = |is_ollama| super::whole_answer(body.into(), is_ollama).err().map(|failure| failure.code);
-        assert_eq!([false, true].map(code), [None, Some("bad_answer")]);
-    }
-
     use ciro_base::clock;
     use ciro_base::model::refusal::BODY_MAX;
     use ciro_domain::{Digest, JobId};

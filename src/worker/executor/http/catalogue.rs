@@ -30,7 +30,7 @@ pub struct Offer {
     pub server_name: String,
     /// In tokens; 0 if the server does not say.
     pub context_length: u32,
-    /// Whether the server ends an answer that fills that context.
+    /// Whether only that context can end an answer that may fill it, because the server would refuse its limit.
     pub context_ends_answers: bool,
     /// The usage of a request with several prompts or choices is that of one of them.
     pub counts_one_answer: bool,
@@ -63,13 +63,14 @@ impl Listed {
         let lengths = [&item["max_model_len"], &item["meta"]["n_ctx"], &item["context_length"]];
         let length = |value: &Value| u32::try_from(value.as_u64()?).ok();
         let (id, own_length) = (item["id"].as_str()?, lengths.into_iter().find_map(length));
+        let is_llama_cpp = item["owned_by"] == "llamacpp";
         Some(Self {
             id: id.to_owned(),
             aliases: aliases.map(str::to_owned).collect(),
             // LiteLLM lists what its configuration says about the server behind it.
             context_length: own_length.or(length(&item["max_input_tokens"])).unwrap_or(0),
-            context_ends_answers: own_length.is_some_and(|length| length > 0),
-            counts_one_answer: item["owned_by"] == "llamacpp",
+            context_ends_answers: own_length.is_some_and(|length| length > 0) && !is_llama_cpp,
+            counts_one_answer: is_llama_cpp,
             is_unloaded: item["status"]["value"] == "unloaded",
             // Ollama sends any such name to its cloud. Its own API shows the other remote models.
             is_remote: id.ends_with("-cloud") || id.ends_with(":cloud"),
