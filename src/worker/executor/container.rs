@@ -117,6 +117,11 @@ pub(super) fn outputs(place: &AttemptDir) -> (PathBuf, PathBuf) {
     (mounted(place).join(options::OUTPUTS), Path::new(options::WORK).join(options::OUTPUTS))
 }
 
+fn out_of_memory(work: &Attempt) -> Failure {
+    let limit = work.extras.grant.resources.unwrap_or_default().ram_mb;
+    Failure::permanent("out_of_memory", format!("the container needs more than its {limit} MiB: see --memory"))
+}
+
 /// All directories that the container can write to.
 fn written(place: &AttemptDir) -> [PathBuf; 2] {
     [mounted(place), place.scratch("copies")]
@@ -371,13 +376,7 @@ impl<'a> Run<'a> {
         let was_killed =
             cgroup::killed_on_machine() > killed_before && (exit_code == KILLED || self.place.scratch("oom").exists());
         let failure = match state {
-            Some(state) if state.oom_killed || was_killed => {
-                let limit = self.work.extras.grant.resources.unwrap_or_default().ram_mb;
-                Failure::permanent(
-                    "out_of_memory",
-                    format!("the container needs more than its {limit} MiB: see --memory"),
-                )
-            }
+            Some(state) if state.oom_killed || was_killed => out_of_memory(self.work),
             Some(state) if state.has_exited() => match usage.exceeded().await {
                 Some(failure) => failure,
                 None if advice::lacks_disk(&words) => usage.disk_limit(),

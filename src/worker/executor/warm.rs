@@ -5,7 +5,7 @@
 //! Invariants
 //!
 //! * A process gets only jobs with the same [`identity`], and one at a time.
-//! * It is kept only after a whole answer. Every other end of a job ends the process.
+//! * It is kept only after a whole answer within its limits. Every other end of a job ends the process.
 //! * Its files are read only after it has ended.
 //! * A job goes to a new process, within the same attempt, if a kept one has not begun it, or has exceeded a limit to
 //!   which earlier jobs may have added.
@@ -126,7 +126,7 @@ impl Job<'_> {
     async fn finish(&self, kept: Kept, end: End, identity: Digest) -> AttemptResult {
         let End::Answered { exit_code, taken, is_reusable } = end else { return self.end(kept, end).await };
         let failure = (exit_code != 0).then(|| kept.host.bad_answer(exit_code, self.work));
-        if is_reusable {
+        if is_reusable && !failure.as_ref().is_some_and(is_limit_of_process) {
             self.executor.kept.put(kept, identity, self.work, self.warm).await;
         } else {
             kept.discard().await;

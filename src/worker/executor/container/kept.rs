@@ -11,7 +11,7 @@ use tokio::process::Child;
 use super::engine::start_failure;
 pub(in crate::executor) use super::images::Image;
 use super::usage::Usage;
-use super::{ContainerType, Run, RunEnd, written};
+use super::{ContainerType, Run, RunEnd, out_of_memory, written};
 use crate::cgroup;
 use crate::executor::output::Sink;
 use crate::executor::progress::ProgressBoard;
@@ -103,6 +103,15 @@ impl Live {
         };
         let failure = run.why(status, self.usage.clone(), self.killed_before).await;
         run.unless_engine_is_down(failure).await
+    }
+
+    /// For a job that has failed in a container that lives on, because the kernel has killed only a child.
+    pub fn unless_out_of_memory(&self, failure: Failure, work: &Attempt) -> Failure {
+        if failure.exit_code != process::KILLED || cgroup::killed_on_machine() <= self.killed_before {
+            return failure;
+        }
+        let cause = out_of_memory(work);
+        Failure { exit_code: failure.exit_code, detail: format!("{}\n{}", failure.detail, cause.detail), ..cause }
     }
 
     pub async fn end(&self, has_grace: bool) {

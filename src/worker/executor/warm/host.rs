@@ -81,7 +81,11 @@ impl Host {
             Self::Container(live) => &live.job_type.permanent_exit_codes,
         };
         let retryable = !permanent.contains(&exit_code);
-        Failure { exit_code, retryable, ..Failure::permanent("exit_code", process::last_words(work)) }
+        let failure = Failure { exit_code, retryable, ..Failure::permanent("exit_code", process::last_words(work)) };
+        match self {
+            Self::Command { killed_before, .. } => process::unless_out_of_memory(failure, work, *killed_before),
+            Self::Container(live) => live.unless_out_of_memory(failure, work),
+        }
     }
 
     /// The cause of an exit without success.
