@@ -24,6 +24,7 @@ RUN=$ROOT/run/test-$$
 . scripts/test/deploy.sh
 . scripts/test/examples.sh
 . scripts/test/guest.sh
+. scripts/test/guest_kept.sh
 . scripts/test/isolated.sh
 . scripts/test/brokers.sh
 . scripts/test/compose.sh

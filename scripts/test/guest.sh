@@ -43,17 +43,18 @@ from_guide() {
 # ------------------------------------------------------------------- services
 
 packaged_service() {
-  local engine=docker
   step "the package's service with $1"
-  [ "$1" = docker ] || engine='runuser -u ciro-worker -- env HOME=/var/lib/ciro-worker XDG_RUNTIME_DIR=/run/user/$(id -u ciro-worker) podman'
+  SERVICE_ACCOUNT=root ENGINE=docker
+  [ "$1" = docker ] || ENGINE='runuser -u ciro-worker -- env HOME=/var/lib/ciro-worker XDG_RUNTIME_DIR=/run/user/$(id -u ciro-worker) podman'
   as owner "cd /srv; $(from_guide Start "--engine $1")" | tee "$SITE/setup" && grep -q 'container: works' "$SITE/setup" &&
-    as root "cd /; $engine import /srv/busybox.tar $GUEST_IMAGE; ciro-worker status" && runs_jobs && survives_reboot
+    as root "cd /; $ENGINE import /srv/busybox.tar $GUEST_IMAGE; ciro-worker status" && serves
 }
 
 # podman is set up after `sudo -iu`, where the account has no session. It is then tried in a desktop's terminal too.
 user_service() {
   local user=(as earner)
   step "a user's service with $1"
+  SERVICE_ACCOUNT=earner ENGINE=$1
   if [ "$1" = podman ]; then
     as root 'dpkg --install /srv/*.deb >/dev/null' && user=(after_sudo)
   else
@@ -63,7 +64,7 @@ user_service() {
     as owner "$(grep -E '^  (sudo loginctl|printf)' "$SITE/setup")" && "${user[@]}" "$(grep 'systemctl --user' "$SITE/setup")" &&
     as earner "$1 import /srv/busybox.tar $GUEST_IMAGE" || return
   [ "$1" != podman ] || in_terminal && follow_advice || return
-  runs_jobs && survives_reboot && as earner 'ciro-worker status; systemctl --user disable --now ciro-worker.service'
+  serves && as earner 'ciro-worker status; systemctl --user disable --now ciro-worker.service'
 }
 
 after_sudo() { guest ssh owner sudo -iu earner bash -es <<<"$1"; }
@@ -80,6 +81,8 @@ follow_advice() {
 }
 
 # --------------------------------------------------------------------- checks
+
+serves() { runs_jobs && keeps_containers && with_kept_container survives_reboot; }
 
 runs_jobs() {
   local job
