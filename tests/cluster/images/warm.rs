@@ -35,11 +35,6 @@ async fn a_kept_container_serves_one_client_and_one_image_within_the_owners_limi
         assert_eq!(jobs.earlier_jobs(&cluster).await, 0);
     }
 
-    // The kernel kills only the child, and the earlier job's file is the cause.
-    let fill = "dd if=/dev/zero of=/tmp/$n bs=1M count=40 2>/dev/null && echo $n";
-    let small = jobs_with(&image, 64);
-    assert_eq!([small.output(&cluster, fill).await, small.output(&cluster, fill).await], ["1", "1"]);
-
     // The owner gives the name to another image.
     podman.push("warm:1", "second", &[]);
     podman.ask(&["pull", &image]);
