@@ -22,6 +22,9 @@ guest() { scripts/guest.sh "$@"; }
 as() { guest ssh "$1" bash -es <<<"$2"; }
 on_node() { "$(bin ciro-coordinator)" "$@"; }
 
+# Runs a command of the account that manages the worker.
+as_manager() { as "$SERVICE_ACCOUNT" "cd /; $1"; }
+
 open_guest() {
   SITE=$(mktemp -d) && free_port GUEST_SSH_PORT || return
   GUEST_DIR=${GUEST_DIR:-$(cache_dir)/guest-$(cksum <scripts/guest.sh | cut -d ' ' -f 1)}

@@ -1,10 +1,7 @@
 # shellcheck shell=bash
-# Kept containers in the guest of the step `host`. Its services set SERVICE_ACCOUNT, and ENGINE for that account.
+# Kept containers in the guest of the step `host`. Its services set ENGINE, a command for `as_manager`.
 
 KEPT_PROGRAM=src/worker/executor/tests/serve.sh
-
-# Runs a command of the account that manages the worker.
-as_manager() { as "$SERVICE_ACCOUNT" "cd /; $1"; }
 
 # kept_job SUBCOMMAND LINE: the line runs in the container's shell, where $n counts the jobs.
 kept_job() {
