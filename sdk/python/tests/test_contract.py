@@ -35,6 +35,7 @@ READ = {
         "owed",
         "worker_trusted",
     ],
+    "JobEnd": ["state", "applied_index", "session", "result"],
     "JobType": ["type", "images"],
     "JobTypes": ["job_types"],
     "JobResult": [
@@ -47,6 +48,7 @@ READ = {
         "signature",
         "paid_for_ms",
         "billed_by_stranger",
+        "log_is_empty",
     ],
     "Exposure": ["price", "timeout_secs"],
     "JobStatus": ["id", "state", "applied_index"],
