@@ -1,4 +1,4 @@
-//! What the cluster knows about calls of Python functions: the map of a job, and what its worker says about them.
+//! Calls of Python functions as the cluster knows them: the map of a job, and the notes of its worker.
 //!
 //! A job completes and is paid although calls in it have raised exceptions. Its worker counts them, so that pages and
 //! lists can show them. It also says if they have printed nothing, so that clients need not ask for the log. Nothing
