@@ -173,6 +173,9 @@ def test_a_request_that_can_never_be_paid_is_refused_at_once_with_its_remedy(dev
 def test_the_url_of_a_video_is_refused_before_it_runs_if_tokens_are_paid(devnet, client, server):
     server.usage = {"prompt_tokens": 30_000, "completion_tokens": 1}
     video = [{"type": "video_url", "video_url": {"url": "http://127.0.0.1/clip.mp4"}}]
+    # The cluster still counts on this worker to confirm the refusal.
+    with worker(devnet, server.url, PRICES):
+        until_ready(client, MODEL)
     with worker(devnet, server.url, f"{PRICES}\nallow_private_urls = true"):
         until_ready(client, MODEL)
         with pytest.raises(openai.BadRequestError, match="video_url, which uses tokens that the bill does not count"):

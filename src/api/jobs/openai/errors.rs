@@ -9,17 +9,23 @@ use warp::reply::Response;
 
 use crate::problem::{Code, Problem};
 
+const REFUSED_BY_WORKER: &str = "input_refused";
 /// The statuses with which a server refuses the request itself.
 const OF_REQUEST: [u16; 5] = [400, 404, 413, 422, 429];
 /// The statuses that concern the worker's credentials, which a client would take for its own.
 const OF_CREDENTIALS: [u16; 4] = [401, 402, 403, 407];
+
+/// Whether the job's last attempt was refused, by its worker or by that worker's server.
+pub(super) fn was_refused(job: &Job) -> bool {
+    job.has_server_error() || job.error.as_ref().is_some_and(|error| error.code == REFUSED_BY_WORKER)
+}
 
 /// Why a job has no result.
 pub(super) fn of_job(job: &Job) -> Problem {
     let (code, detail) = job.error.as_ref().map_or(("", ""), |error| (error.code.as_str(), error.detail.as_str()));
     let refusal = Refusal::parse(detail).filter(|_| job.has_server_error());
     match refusal {
-        _ if code == "input_refused" => Problem::new(Code::ModelRefused, detail),
+        _ if code == REFUSED_BY_WORKER => Problem::new(Code::ModelRefused, detail),
         Some(refusal) if OF_REQUEST.contains(&refusal.status) => Problem::new(Code::ModelRefused, detail),
         Some(_) => Problem::new(Code::ModelFailed, detail),
         None => Problem::new(Code::ModelFailed, format!("job {} is {}: {detail} ({code})", job.id, job.state.as_str())),

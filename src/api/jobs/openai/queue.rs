@@ -56,7 +56,7 @@ async fn wait(api: &Api, id: JobId, limit: Duration) -> Result<Option<u32>, Prob
 
 /// The reason for which a pending request need not wait any longer.
 fn obstacle(api: &Api, state: &State, job: &Job, is_late: bool) -> Option<Problem> {
-    let is_refused = job.spec.model().is_some() && job.has_server_error();
+    let is_refused = job.spec.model().is_some() && errors::was_refused(job);
     if is_refused && (is_late || !has_other_worker(api, state, job)) {
         return Some(errors::of_job(job));
     }
