@@ -6,7 +6,9 @@ import http.client
 import json
 import os
 import re
+import resource
 import time
+import urllib.error
 import urllib.request
 import uuid
 
@@ -63,7 +65,7 @@ def test_the_id_comes_before_the_end_and_a_repeat_gets_both_again(devnet, ciro):
 
 def test_a_batch_has_a_line_for_each_accepted_job_with_its_result_or_its_state(devnet, ciro):
     items = [{"type": "cat", "payload": "aGk="}, {"type": "cat"}]
-    with posting(devnet, "/jobs/batch", items, "return=minimal, await-result=120") as answer:
+    with posting(devnet, "/jobs/batch", items, "return=minimal, await-result=120; unknown=1") as answer:
         usual, end = map(json.loads, answer)
     assert ([item["status"] for item in usual["results"]], "job" in end) == ([201, 422], False)
     assert end["result"] == ciro.job(end["id"]).result()._twin._answer
@@ -177,3 +179,36 @@ def test_calls_with_different_arrays_share_a_process_and_each_array_stays_one_ob
         again = pool.submit(look, arrays[0], arrays[0]).result()
     assert first == [(first[0][0], True, True, array.sum()) for array in arrays]
     assert again[1:] == first[0][1:]
+
+
+def test_calls_with_different_large_values_do_not_share_the_limits_of_one_job(ciro):
+    texts = [f"{number} " + "text " * 400_000 for number in range(10)]
+    with ciro.executor() as pool:
+        assert list(pool.map(str.upper, texts, chunksize=10)) == [text.upper() for text in texts]
+
+
+def test_a_node_whose_answer_breaks_is_left(devnet):
+    with (
+        Recorder(devnet, down=lambda data: None if b'"session"' in data else data) as breaking,
+        Client([breaking.url, devnet.urls()[0]]) as ciro,
+    ):
+        assert ciro.run("sleep", "0.2").text == "slept 0.2\n"
+        assert breaking.sent[-1].count(b"GET ") == 0
+
+
+@pytest.mark.long
+def test_waiting_submissions_count_towards_the_limit_for_waits(tmp_path, monkeypatch):
+    resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
+    monkeypatch.setenv("CIRO__API__MAX_CONNECTIONS", "10000")
+    key = {"Idempotency-Key": uuid.uuid4().hex}
+    with running(tmp_path, 1, "--workers", 0) as devnet, contextlib.ExitStack() as waiting:
+        # An administrator has a part beyond the limit.
+        for _ in range(5_000):
+            job = json.loads(
+                waiting.enter_context(posting(devnet, "/jobs", NEVER, "await-result=300", **key)).readline()
+            )
+        with posting(devnet, "/jobs", NEVER, "await-result=300") as answer:
+            usual, end = map(json.loads, answer)
+        assert (answer.status, end["id"], end["problem"]["code"]) == (201, usual["id"], "overloaded")
+        with pytest.raises(urllib.error.HTTPError, match="429"):
+            urllib.request.urlopen(f"{devnet.urls()[0]}/jobs/{job['id']}?wait=terminal")

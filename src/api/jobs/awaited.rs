@@ -91,7 +91,8 @@ pub(super) fn prefers_minimal(request: &Request) -> bool {
 
 fn preferences(request: &Request) -> impl Iterator<Item = &str> {
     let lists = request.headers.get_all("prefer").iter().filter_map(|value| value.to_str().ok());
-    lists.flat_map(|list| list.split(',')).map(str::trim)
+    // A preference may have parameters after a semicolon.
+    lists.flat_map(|list| list.split(',')).filter_map(|preference| preference.split(';').next()).map(str::trim)
 }
 
 /// `None` for another preference.

@@ -42,12 +42,19 @@ class Answer:
 
     async def last_line(self) -> dict[str, Any]:
         """Empty if the connection broke, or the node is older."""
-        with contextlib.closing(self), contextlib.suppress(*BROKEN, ValueError):
+        with contextlib.closing(self), contextlib.suppress(ValueError):
             if self._response:
-                line = dict(json.loads(self._rest + await self._response.content.read()))
+                line = dict(json.loads(self._rest + await self._read_rest(self._response)))
                 self._transport.note_session(line["session"], line["applied_index"])
                 return line
         return {}
+
+    async def _read_rest(self, response: aiohttp.ClientResponse) -> bytes:
+        try:
+            return await response.content.read()
+        except BROKEN:
+            self._transport.leave(response)
+            return b""
 
     def close(self) -> None:
         self._under_way.discard(self)

@@ -6,7 +6,7 @@ futures, so callbacks may use the client. It runs only while there is work.
 Invariants
 
 * `submit` never waits for the network.
-* Calls travel together only if they have the same function, and its earlier calls were short.
+* Calls travel together only if they have the same function and large values, and its earlier calls were short.
 * Every future ends. If the thread fails, all unfinished ones get `BrokenExecutor`, and their jobs are cancelled.
 """
 
@@ -49,9 +49,8 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _WORKERS_MIN = 8
-# Calls are grouped up to about this time and these bytes of arguments for each job, and up to this number.
+# Calls are grouped up to about this time for each job, and up to this number.
 _JOB_SECS = 1
-_JOB_BYTES = 16 << 20
 _CALLS_MAX = 5000
 _FUNCTIONS_KEPT = 256
 _KEEP_WARM_SECS = 60
@@ -73,7 +72,9 @@ class _Kind(NamedTuple):
 
     function: _Function
     own: OwnModules
-    large: frozenset[Large]
+    shared: frozenset[Large]
+    # The digests of all large values. Calls with different ones may take long, and return as much.
+    large: frozenset[str]
     chunksize: int
     owner: object
 
@@ -147,7 +148,8 @@ class Executor(concurrent.futures.Executor):
                     refusals.check_graph_of_dask()
                 known = self._function_of(function)
                 arguments, large = known.pickling.freeze_without_large(args, kwargs)
-                kind = _Kind(known, self._snapshots.of(known.pickling.captured.modules), large, chunksize, owner)
+                own = self._snapshots.of(known.pickling.captured.modules)
+                kind = _Kind(known, own, frozenset(filter(None, large.values())), frozenset(large), chunksize, owner)
             except Exception as error:
                 future.set_exception(error)
                 return future
@@ -315,19 +317,17 @@ class Executor(concurrent.futures.Executor):
         kind, waiting = next(iter(self._waiting.items()))
         share = math.ceil(len(waiting) / self._max_workers)
         size = max(kind.chunksize, min(int(_JOB_SECS / kind.function.secs_per_call), share, _CALLS_MAX))
-        job, input_bytes = _Job(kind, []), 0
-        while waiting and len(job.calls) < (size if input_bytes < _JOB_BYTES else kind.chunksize):
+        job = _Job(kind, [])
+        while waiting and len(job.calls) < size:
             call = waiting.popleft()
-            if call.future.set_running_or_notify_cancel():
-                job.calls.append(call)
-                input_bytes += len(call.arguments) if isinstance(call.arguments, bytes) else 0
+            job.calls += [call] if call.future.set_running_or_notify_cancel() else []
         if not waiting:
             del self._waiting[kind]
         if job.calls:
             self._running.add(job)
             function, groups = kind.function, [[call.arguments for call in job.calls]]
             work = Work(function.name, function.pickled, function.pickling.captured.copy(), groups, self._options)
-            work = work._replace(large=kind.large, pool=self._pool, own=kind.own, is_awaited=True)
+            work = work._replace(large=kind.shared, pool=self._pool, own=kind.own, is_awaited=True)
             run = self._client._loop.start(self._run(work, job))
             run.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, run)))
 

@@ -23,6 +23,9 @@ class Large:
         self.content, self.sha256 = content, sha256
 
 
+# The large values of one call by their digests. Those that stay in its input are None.
+OfCall = dict[str, Large | None]
+
 _by_digest: "weakref.WeakValueDictionary[str, Large]" = weakref.WeakValueDictionary()
 # What each value was when it was last seen. To compare it with that is much faster than its digest.
 _by_id: "weakref.WeakValueDictionary[int, Large]" = weakref.WeakValueDictionary()

@@ -20,7 +20,7 @@ import cloudpickle
 from ..on_worker._ciro.namespaces import name_of
 from . import refusals, stand_ins
 from .captured import Captured
-from .large import Large, is_shared, large_of
+from .large import OfCall, is_shared, large_of
 from .stand_ins import defining_modules
 
 IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
@@ -40,7 +40,7 @@ class _Call:
 
 
 class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    def __init__(self, file: io.BytesIO, captured: Captured, large: list[Large] | None = None) -> None:
+    def __init__(self, file: io.BytesIO, captured: Captured, large: OfCall | None = None) -> None:
         super().__init__(file)
         self._captured, self.by_value, self._large = captured, list[object](), large
         # The state of each random generator, by its id.
@@ -60,7 +60,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             refusals.check(value)
             self._captured.modules.add(type(value).__module__)
             name = (len(self._named), None, large.sha256) if is_shared(large) else None
-            self._large += [large] if name else []
+            self._large[large.sha256] = large if name else None
         else:
             return None
         self._named[id(value)] = name, value

@@ -16,7 +16,7 @@ import cloudpickle
 from ..on_worker._ciro.namespaces import IS_OTHER, name_of
 from . import refusals, stand_ins, unreached
 from .captured import Captured
-from .large import Large
+from .large import OfCall
 from .lasting import CallablePickler, has_state
 from .pickler import IMMUTABLE, Pickler, names_in
 from .stand_ins import defining_modules
@@ -61,12 +61,12 @@ class Pickling:
             return args, kwargs
         return self._dump_arguments(args, kwargs, None)
 
-    def freeze_without_large(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[object, frozenset[Large]]:
-        """As `freeze`, and the large values that the arguments refer to."""
-        large: list[Large] = []
+    def freeze_without_large(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> tuple[object, OfCall]:
+        """As `freeze`, and the large values among the arguments."""
+        large: OfCall = {}
         if {int, float, bool, type(None)}.issuperset(map(type, (*args, *kwargs.values()))):
-            return (args, kwargs), frozenset()
-        return self._dump_arguments(args, kwargs, large), frozenset(large)
+            return (args, kwargs), large
+        return self._dump_arguments(args, kwargs, large), large
 
     def note_argument_classes(self) -> None:
         """A kept process may have cached what an earlier definition of such a class has computed."""
@@ -74,7 +74,7 @@ class Pickling:
         if kinds := [it for it in self.captured.classes if it in by_value]:
             self.captured.argument_classes = hashlib.sha256(Pickling().dump_function(kinds)).hexdigest()
 
-    def _dump_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], large: list[Large] | None) -> bytes:
+    def _dump_arguments(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], large: OfCall | None) -> bytes:
         file = io.BytesIO()
         pickler = _ArgumentPickler(file, self.captured, large)
         pickler.of_function = self._namespaces
