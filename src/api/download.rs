@@ -6,10 +6,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use ciro_base::hash::Hasher;
+use ciro_base::tasks::Tasks;
 use ciro_domain::Digest;
 use ciro_domain::files::FileRef;
 use futures::{Stream, StreamExt as _};
-use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use warp::Reply as _;
@@ -82,14 +83,10 @@ pub fn stream<E: ToString>(
     let (out, bytes) = mpsc::channel(WAITING);
     let mut parts = parts.map(|part| part.map_err(|error| error.to_string()));
     api.tasks.spawn_until_stopped("download", async move {
-        let (mut hash, mut sent) = (Sha256::new(), 0);
+        let mut check = check.map(|file| Check { file, hasher: Hasher::default(), sent: 0 });
         while let Some(mut part) = parts.next().await {
-            if let (Ok(bytes), Some(FileRef { sha256, size })) = (&part, check) {
-                hash.update(bytes);
-                sent += bytes.len() as u64;
-                if sent == size && hash.finalize_reset().as_slice() != sha256.0 {
-                    part = Err(format!("the bytes do not have the digest {sha256}"));
-                }
+            if let (Ok(bytes), Some(check)) = (&part, &mut check) {
+                part = check.pass(bytes.clone()).await;
             }
             let is_broken = part.as_ref().inspect_err(|error| tracing::warn!(error, "a download failed")).is_err();
             if out.send(part.map_err(std::io::Error::other)).await.is_err() || is_broken {
@@ -99,6 +96,29 @@ pub fn stream<E: ToString>(
         drop(permit);
     });
     warp::reply::stream(ReceiverStream::new(bytes)).into_response()
+}
+
+/// Holds back the last part of a download whose bytes are not those of the file.
+struct Check {
+    file: FileRef,
+    hasher: Hasher,
+    sent: u64,
+}
+
+impl Check {
+    async fn pass(&mut self, bytes: Bytes) -> Result<Bytes, String> {
+        let (mut hasher, part) = (self.hasher.clone(), bytes.clone());
+        let hashed = Tasks::new().spawn_blocking(move || {
+            hasher.update(&part);
+            hasher
+        });
+        self.hasher = hashed.await.map_err(|error| error.to_string())?;
+        self.sent += bytes.len() as u64;
+        if self.sent == self.file.size && self.hasher.digest() != self.file.sha256 {
+            return Err(format!("the bytes do not have the digest {}", self.file.sha256));
+        }
+        Ok(bytes)
+    }
 }
 
 fn describe(response: &mut Response, content: FileRef, wanted: &Wanted) {

@@ -13,11 +13,11 @@
 
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Take, Write};
 
+use ciro_base::hash::{self, Hasher};
 use ciro_domain::Digest;
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
-use sha2::{Digest as _, Sha256};
 
 use super::Error;
 
@@ -78,7 +78,7 @@ pub struct Written {
 /// A writer that counts and hashes the bytes.
 struct Tally<W> {
     out: W,
-    hash: Sha256,
+    hash: Hasher,
     bytes: u64,
 }
 
@@ -103,7 +103,7 @@ pub struct Writer<W: Write> {
 
 impl<W: Write> Writer<W> {
     pub fn new(out: W) -> io::Result<Self> {
-        let mut out = Tally { out, hash: Sha256::new(), bytes: 0 };
+        let mut out = Tally { out, hash: Hasher::default(), bytes: 0 };
         out.write_all(&MAGIC)?;
         out.write_all(&FORMAT.to_be_bytes())?;
         Ok(Self { out, sections: Vec::new() })
@@ -124,20 +124,20 @@ impl<W: Write> Writer<W> {
         let chunks = Chunks { out: &mut self.out, chunk: Vec::with_capacity(CHUNK), bytes: 0 };
         let (raw, sha256, mut chunks) = match codec {
             Codec::Stored => {
-                let mut raw = Tally { out: chunks, hash: Sha256::new(), bytes: 0 };
+                let mut raw = Tally { out: chunks, hash: Hasher::default(), bytes: 0 };
                 fill(&mut raw)?;
                 (raw.bytes, raw.hash, raw.out)
             }
             Codec::Deflate => {
                 let packer = DeflateEncoder::new(chunks, Compression::fast());
-                let mut raw = Tally { out: packer, hash: Sha256::new(), bytes: 0 };
+                let mut raw = Tally { out: packer, hash: Hasher::default(), bytes: 0 };
                 fill(&mut raw)?;
                 (raw.bytes, raw.hash, raw.out.finish()?)
             }
         };
         chunks.close()?;
         let packed = chunks.bytes;
-        let sha256 = Digest(sha256.finalize().into());
+        let sha256 = sha256.digest();
         self.out.write_all(&0u32.to_be_bytes())?;
         self.out.write_all(&raw.to_be_bytes())?;
         self.out.write_all(&sha256.0)?;
@@ -150,7 +150,7 @@ impl<W: Write> Writer<W> {
         let count = u32::try_from(self.sections.len()).map_err(io::Error::other)?;
         self.out.write_all(&[END])?;
         self.out.write_all(&count.to_be_bytes())?;
-        let sha256 = Digest(self.out.hash.clone().finalize().into());
+        let sha256 = self.out.hash.digest();
         self.out.write_all(&sha256.0)?;
         self.out.flush()?;
         Ok((self.out.out, Written { bytes: self.out.bytes, sha256, sections: self.sections }))
@@ -224,12 +224,10 @@ pub fn check(file: &mut (impl Read + Seek)) -> Result<Written, Error> {
 fn digest(file: &mut (impl Read + Seek), bytes: u64) -> Result<Option<(Digest, Digest)>, Error> {
     let Some(body) = bytes.checked_sub(HASH) else { return Ok(None) };
     file.seek(SeekFrom::Start(0))?;
-    let mut input = BufReader::with_capacity(256 << 10, file);
-    let mut hash = Sha256::new();
-    io::copy(&mut Read::by_ref(&mut input).take(body), &mut hash)?;
+    let computed = hash::of_reader(Read::by_ref(file).take(body))?.sha256;
     let mut stored = [0; 32];
-    input.read_exact(&mut stored)?;
-    Ok(Some((Digest(hash.finalize().into()), Digest(stored))))
+    file.read_exact(&mut stored)?;
+    Ok(Some((computed, Digest(stored))))
 }
 
 /// Iterates over the sections without reading their data.
@@ -320,7 +318,7 @@ pub fn open<R: Read + Seek>(file: R, section: &Section) -> Result<Raw<R>, Error>
         Codec::Stored => Bytes::Stored(packed),
         Codec::Deflate => Bytes::Deflate(Box::new(DeflateDecoder::new(packed))),
     };
-    Ok(Raw { bytes, hash: Sha256::new(), left: section.raw, section: section.clone() })
+    Ok(Raw { bytes, hash: Hasher::default(), left: section.raw, section: section.clone() })
 }
 
 enum Bytes<R> {
@@ -331,7 +329,7 @@ enum Bytes<R> {
 /// Reads a section, at most up to its stated length.
 pub struct Raw<R> {
     bytes: Bytes<R>,
-    hash: Sha256,
+    hash: Hasher,
     left: u64,
     section: Section,
 }
@@ -347,7 +345,7 @@ impl<R: Read> Raw<R> {
         if self.left > 0 {
             return Err(damaged(format!("section {name} has {} unexpected bytes", self.left)));
         }
-        if self.hash.finalize().as_slice() != self.section.sha256.0 {
+        if self.hash.digest() != self.section.sha256 {
             return Err(damaged(format!("section {name} differs from what was written")));
         }
         Ok(())

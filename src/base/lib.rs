@@ -7,6 +7,7 @@ pub mod caller;
 pub mod clock;
 pub mod egress;
 pub mod files;
+pub mod hash;
 pub mod model;
 pub mod operator_files;
 pub mod pace;

@@ -18,12 +18,14 @@
 
 mod damage;
 mod names;
+mod reader;
 mod room;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, SeekFrom};
+use std::io;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -31,28 +33,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use ciro_base::clock;
-use ciro_base::tasks::Tasks;
 use ciro_domain::{Digest, Timestamp};
-use nix::errno::Errno;
 use parking_lot::{Mutex, MutexGuard};
-use sha2::{Digest as _, Sha256};
-use tokio::fs::File;
-use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
 pub use self::damage::Condition;
 use self::names::{BLOCKS, DAMAGED, DRAFT};
+use self::reader::BegunBlocks;
 pub use self::room::Reserved;
+pub use self::writer::BlobWriter;
 
 /// Bytes of a block. Each block has its own digest.
 pub const BLOCK: u64 = 256 * 1024;
 
 /// Least disk space that a file takes, in bytes.
 const DISK_BLOCK: u64 = 4 * 1024;
-
-/// Bytes after which a growing file is synced. One sync of gigabytes would stall all others on the disk.
-const SYNC_EVERY: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -100,6 +95,7 @@ struct Inner {
     max_age: Duration,
     drafts: AtomicU64,
     index: Mutex<Index>,
+    begun: Mutex<BegunBlocks>,
 }
 
 #[derive(Debug, Default)]
@@ -167,6 +163,7 @@ impl BlobStore {
             max_age,
             drafts: AtomicU64::new(0),
             index: Mutex::new(index),
+            begun: Mutex::default(),
         };
         let blobs = Self(Arc::new(inner));
         blobs.sweep();
@@ -181,28 +178,6 @@ impl BlobStore {
         let mut index = self.lock();
         let gone = index.forget(|index, since| since < oldest || index.used > most);
         self.unlink(&index, &gone);
-    }
-
-    /// Starts a new file. If it is dropped before [`BlobWriter::keep`], it is deleted.
-    ///
-    /// # Errors
-    ///
-    /// The file cannot be created, or there is no space for even the smallest file.
-    pub async fn draft(&self) -> Result<BlobWriter, Error> {
-        let path = self.draft_path();
-        let file = match File::create(&path).await {
-            // An owner may have removed the directory to free its space.
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.limit() < u64::MAX => {
-                ciro_base::files::make_directory(&self.0.directory)?;
-                File::create(&path).await?
-            }
-            created => created?,
-        };
-        let (whole, block) = (Sha256::new(), blake3::Hasher::new());
-        let blocks = Vec::new();
-        let mut draft = BlobWriter { blobs: self.clone(), path, file, size: 0, counted: 0, whole, block, blocks };
-        draft.count(0)?;
-        Ok(draft)
     }
 
     /// Protects a file from removal as long as the pin exists. `None` if there is no such file.
@@ -224,19 +199,6 @@ impl BlobStore {
         self.lock().files.keys().copied().collect()
     }
 
-    /// Reads a whole file, and checks every block.
-    ///
-    /// # Errors
-    ///
-    /// See [`Missing`].
-    pub async fn verify(&self, digest: &Digest) -> Result<(), Missing> {
-        let size = self.size(digest).ok_or(Missing::Gone)?;
-        for (offset, length) in parts(0..size, 4 * BLOCK) {
-            self.read(digest, offset, length).await?;
-        }
-        Ok(())
-    }
-
     /// Removes a file, unless it is pinned.
     pub fn discard(&self, digest: &Digest) {
         let mut index = self.lock();
@@ -244,32 +206,6 @@ impl BlobStore {
             index.remove(digest);
             self.unlink(&index, &[*digest]);
         }
-    }
-
-    /// Reads `length` bytes at `offset`, and checks every block that they touch.
-    ///
-    /// # Errors
-    ///
-    /// See [`Missing`].
-    pub async fn read(&self, digest: &Digest, offset: u64, length: u32) -> Result<Bytes, Missing> {
-        let pin = self.pin(digest).ok_or(Missing::Gone)?;
-        let size = self.size(digest).ok_or(Missing::Gone)?;
-        let end = offset.checked_add(length.into()).filter(|end| *end <= size).ok_or(Missing::Range)?;
-        if length == 0 {
-            return Ok(Bytes::new());
-        }
-        let (first, last) = (offset / BLOCK, (end - 1) / BLOCK);
-        let start = first * BLOCK;
-        let bytes = self.read_unchecked(digest, start, ((last + 1) * BLOCK).min(size) - start).await?;
-        let sums = read_at(&pin.path().with_extension(BLOCKS), first * 32, (last - first + 1) * 32).await;
-        let sums = sums.map_err(spoiled)?;
-        let blocks = bytes.chunks(usize::try_from(BLOCK).unwrap_or(usize::MAX));
-        let is_intact = |(block, sum): (&[u8], &[u8])| blake3::hash(block) == *sum || Digest::of(block).0 == sum;
-        if !blocks.zip(sums.chunks(32)).all(is_intact) {
-            return Err(Missing::Damaged);
-        }
-        let from = usize::try_from(offset - start).map_err(|_| Missing::Range)?;
-        Ok(Bytes::from(bytes).slice(from..from + length as usize))
     }
 
     /// Makes room for `more` bytes of an unfinished file, and counts them.
@@ -306,140 +242,6 @@ impl BlobStore {
 
     fn lock(&self) -> MutexGuard<'_, Index> {
         self.0.index.lock()
-    }
-}
-
-async fn read_at(path: &Path, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-    let mut file = File::open(path).await?;
-    file.seek(SeekFrom::Start(offset)).await?;
-    let mut bytes = vec![0; usize::try_from(length).map_err(io::Error::other)?];
-    file.read_exact(&mut bytes).await?;
-    Ok(bytes)
-}
-
-/// An indexed file that is missing, too short, or on a sector that the disk cannot read counts as damaged.
-fn spoiled(error: io::Error) -> Missing {
-    let is_bad_sector =
-        error.raw_os_error().is_some_and(|code| matches!(Errno::from_raw(code), Errno::EIO | Errno::EBADMSG));
-    match error.kind() {
-        _ if is_bad_sector => Missing::Damaged,
-        io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Missing::Damaged,
-        _ => Missing::File(error),
-    }
-}
-
-/// A file that is being written. It counts towards the store's limit.
-#[derive(Debug)]
-pub struct BlobWriter {
-    blobs: BlobStore,
-    path: PathBuf,
-    file: File,
-    size: u64,
-    /// The footprint that the index counts for this file.
-    counted: u64,
-    whole: Sha256,
-    block: blake3::Hasher,
-    blocks: Vec<u8>,
-}
-
-impl BlobWriter {
-    pub fn size(&self) -> u64 {
-        self.size
-    }
-
-    /// The digest of the bytes written so far.
-    pub fn digest(&self) -> Digest {
-        Digest(self.whole.clone().finalize().into())
-    }
-
-    /// # Errors
-    ///
-    /// The store is full, or the disk fails. The file cannot be used any more.
-    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let more = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        self.count(self.size.saturating_add(more))?;
-        self.note(bytes);
-        self.file.write_all(bytes).await?;
-        if self.size % SYNC_EVERY < more {
-            self.file.flush().await?;
-            self.file.sync_data().await?;
-        }
-        Ok(())
-    }
-
-    /// Reserves the footprint of a file of `size` bytes.
-    fn count(&mut self, size: u64) -> Result<(), Error> {
-        let footprint = footprint(size);
-        self.blobs.grow(footprint - self.counted)?;
-        self.counted = footprint;
-        Ok(())
-    }
-
-    fn note(&mut self, mut bytes: &[u8]) {
-        self.whole.update(bytes);
-        while !bytes.is_empty() {
-            let room = usize::try_from(BLOCK - self.size % BLOCK).unwrap_or(usize::MAX).min(bytes.len());
-            let (now, later) = bytes.split_at(room);
-            self.block.update(now);
-            self.size += now.len() as u64;
-            if self.size.is_multiple_of(BLOCK) {
-                self.end_block();
-            }
-            bytes = later;
-        }
-    }
-
-    fn end_block(&mut self) {
-        self.blocks.extend_from_slice(self.block.finalize().as_bytes());
-        self.block.reset();
-    }
-
-    /// Syncs the file and names it by its digest. Returns digest and size.
-    ///
-    /// # Errors
-    ///
-    /// The disk fails.
-    pub async fn keep(mut self) -> Result<(Digest, u64), Error> {
-        if !self.size.is_multiple_of(BLOCK) {
-            self.end_block();
-        }
-        self.file.flush().await?;
-        self.file.sync_all().await?;
-        let mut blocks = File::create(self.path.with_extension(BLOCKS)).await?;
-        blocks.write_all(&self.blocks).await?;
-        blocks.flush().await?;
-        blocks.sync_all().await?;
-        let named = Tasks::new().spawn_blocking(move || self.take_name()).await;
-        Ok(named.map_err(io::Error::other)??)
-    }
-
-    /// Renames the file. A file with the same content is replaced atomically, so readers are not disturbed.
-    fn take_name(mut self) -> io::Result<(Digest, u64)> {
-        let (digest, size) = (self.digest(), self.size);
-        let path = self.blobs.path(&digest);
-        let mut index = self.blobs.lock();
-        std::fs::rename(self.path.with_extension(BLOCKS), path.with_extension(BLOCKS))?;
-        std::fs::rename(&self.path, &path)?;
-        index.used -= self.counted;
-        // The whole file replaces one that was set aside.
-        names::remove(&path.with_extension(DAMAGED));
-        index.insert(digest, size, clock::now(), Condition::Sound);
-        drop(index);
-        // The index counts the named file now, so the drop must not subtract it.
-        self.counted = 0;
-        std::fs::File::open(&self.blobs.0.directory)?.sync_all()?;
-        Ok((digest, size))
-    }
-}
-
-impl Drop for BlobWriter {
-    fn drop(&mut self) {
-        if self.counted > 0 {
-            self.blobs.lock().used -= self.counted;
-        }
-        // These paths do not exist any more if the file was kept.
-        names::remove(&self.path);
-        names::remove(&self.path.with_extension(BLOCKS));
     }
 }
 

@@ -13,10 +13,10 @@ use ciro_base::operator_files::read_text;
 use ciro_blobs::outputs::NOTICE;
 
 use ciro_base::files::parent;
+use ciro_base::hash::Hasher;
 use ciro_blobs::archive;
 use ciro_domain::Digest;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::client::{Client, fresh, job_path};
@@ -179,13 +179,13 @@ impl Wanted {
 
     /// Copies the output to `to`, and checks its digest at the end.
     async fn copy(&self, client: &Client, to: &mut (impl AsyncWrite + Unpin)) -> Result<(), Failure> {
-        let mut sink = Sink { to, hash: Sha256::new(), written: 0, size: self.size };
+        let mut sink = Sink { to, hash: Hasher::default(), written: 0, size: self.size };
         match &self.inline {
             Some(bytes) => sink.write(bytes).await?,
             None => self.fetch(client, &mut sink).await?,
         }
         sink.to.flush().await.map_err(|error| cannot_write(&error))?;
-        let found = format!("0x{}", hex::encode(sink.hash.finalize()));
+        let found = sink.hash.digest().to_string();
         if found == self.sha256 {
             return Ok(());
         }
@@ -248,7 +248,7 @@ impl Wanted {
 /// The destination of the bytes, with their digest and number.
 struct Sink<'a, W> {
     to: &'a mut W,
-    hash: Sha256,
+    hash: Hasher,
     written: u64,
     size: u64,
 }

@@ -45,7 +45,7 @@ async fn write_one(
         draft.write(&part[..length]).await.map_err(unwritable)?;
         bar.inc(length as u64);
     }
-    if draft.digest() != section.sha256 {
+    if draft.digest().await.map_err(unwritable)? != section.sha256 {
         return Err(Failure::new(Kind::Mismatch, format!("{} has changed since it was checked", path.display())));
     }
     draft.keep().await.map(drop).map_err(unwritable)

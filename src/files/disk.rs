@@ -5,7 +5,7 @@ use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
 use ciro_base::clock;
-use ciro_blobs::blob_store::{self, BlobStore, BlobWriter, Condition};
+use ciro_blobs::blob_store::{self, BLOCK, BlobStore, BlobWriter, Condition};
 use ciro_blobs::disk;
 use ciro_domain::Digest;
 use ciro_domain::files::FileRef;
@@ -92,15 +92,18 @@ impl Disk {
         self.blobs.draft().await.map_err(|error| self.failed(error))
     }
 
-    /// No room is reserved, or idle uploads could take all of it. So each write checks it again.
+    /// No room is reserved, or idle uploads could take all of it. So it is checked again for each block.
     pub async fn write(&self, draft: &mut BlobWriter, bytes: &[u8]) -> Result<(), Error> {
-        self.check_room(bytes.len() as u64)?;
+        if draft.size() % BLOCK + bytes.len() as u64 >= BLOCK {
+            self.check_room(bytes.len() as u64)?;
+        }
         draft.write(bytes).await.map_err(|error| self.failed(error))
     }
 
-    pub async fn keep(&self, draft: BlobWriter, sha256: Digest) -> Result<(), Error> {
-        if draft.digest() != sha256 {
-            return Err(Error::Digest(draft.digest()));
+    pub async fn keep(&self, mut draft: BlobWriter, sha256: Digest) -> Result<(), Error> {
+        let found = draft.digest().await.map_err(|error| self.failed(error))?;
+        if found != sha256 {
+            return Err(Error::Digest(found));
         }
         self.grace.lock().confirm(sha256, clock::instant());
         draft.keep().await.map_err(|error| self.failed(error))?;

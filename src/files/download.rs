@@ -119,7 +119,9 @@ impl Files {
             false => self.fill_from_members(&mut draft, file, first).await,
         };
         let filled = match guessed_at {
-            Some((offset, error)) if filled.is_err() || draft.digest() != file.sha256 => Err((offset, error)),
+            Some((offset, error)) if filled.is_err() || draft.digest().await.is_ok_and(|it| it != file.sha256) => {
+                Err((offset, error))
+            }
             _ => filled.map_err(|error| (draft.size(), error)),
         };
         if let Err((offset, error)) = filled {

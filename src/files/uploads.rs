@@ -142,15 +142,15 @@ impl LocalUpload {
         if new.is_empty() {
             return Ok(());
         }
-        // The draft is out of its slot during the write, so a request that is dropped then leaves no half of a write.
         let written = async {
-            let mut draft = self.take_draft(&mut slot).await?;
-            self.files.0.disk.write(&mut draft, new).await?;
-            Ok(draft)
+            let draft = self.take_draft(&mut slot).await?;
+            self.files.0.disk.write(slot.insert(draft), new).await
         };
-        *slot = Some(
-            written.await.inspect_err(|error: &Error| self.files.0.uploads.end(&self.shared, Err(error.clone())))?,
-        );
+        if let Err(error) = written.await {
+            *slot = None;
+            self.files.0.uploads.end(&self.shared, Err(error.clone()));
+            return Err(error);
+        }
         *self.shared.progress.lock() = (self.position, clock::instant());
         Ok(())
     }

@@ -112,7 +112,9 @@ impl Download {
         let (window, mut offset) = (self.mesh.windows.of(self.source.peer()), range.start);
         while offset < range.end {
             let Ok(place) = self.requested.reserve().await else { return };
-            let reservation = window.reserve(range.end - offset).await;
+            // Senders read and check whole blocks, so no part touches two.
+            let end = (offset + 1).next_multiple_of(PART_MAX.into()).min(range.end);
+            let reservation = window.reserve(end - offset).await;
             let (download, at, (arrived, part)) = (self.clone(), offset, oneshot::channel());
             let patience = if at == range.start { Duration::ZERO } else { OUTAGE_MAX };
             offset += u64::from(reservation.length);

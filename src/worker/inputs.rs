@@ -24,13 +24,13 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ciro_base::clock;
 use ciro_base::egress::Authority;
+use ciro_base::tasks::Tasks;
+use ciro_base::{clock, hash};
 use ciro_domain::Digest;
 use ciro_domain::files::FileRef;
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::Url;
-use tokio::io::AsyncReadExt as _;
 use tracing::{debug, info};
 
 use self::progress::Progress;
@@ -237,15 +237,9 @@ pub async fn load(pin: &Pin) -> Result<Bytes, Failure> {
 }
 
 async fn digest_of(pin: &Pin) -> std::io::Result<Digest> {
-    use sha2::Digest as _;
-    let mut file = tokio::fs::File::open(pin.path()).await?;
-    let (mut hash, mut chunk) = (sha2::Sha256::new(), vec![0; CHUNK]);
-    loop {
-        match file.read(&mut chunk).await? {
-            0 => return Ok(Digest(hash.finalize().into())),
-            size => hash.update(&chunk[..size]),
-        }
-    }
+    let path = pin.path();
+    let hashed = Tasks::new().spawn_blocking(move || hash::of_reader(std::fs::File::open(path)?)).await?;
+    Ok(hashed?.sha256)
 }
 
 /// Receives the bytes of an input and enforces its size.
@@ -323,8 +317,8 @@ fn forbidden(detail: impl Into<String>) -> Failure {
 }
 
 /// Puts a download into a store, if it has the wanted digest.
-pub(super) async fn keep(blobs: &BlobStore, draft: BlobWriter, wanted: &Digest) -> Result<Pin, Failure> {
-    let digest = draft.digest();
+pub(super) async fn keep(blobs: &BlobStore, mut draft: BlobWriter, wanted: &Digest) -> Result<Pin, Failure> {
+    let digest = draft.digest().await.map_err(trouble)?;
     if digest != *wanted {
         return Err(mismatch(format!("the input has the digest {digest}, but the reference says {wanted}")));
     }

@@ -8,12 +8,12 @@ use std::io;
 use std::time::SystemTime;
 
 use ciro_base::files;
+use ciro_base::hash::Hasher;
 use ciro_base::tasks::Tasks;
 use ciro_domain::Digest;
-use sha2::{Digest as _, Sha256};
 
 use super::names::{BLOCKS, DAMAGED};
-use super::{BLOCK, BlobStore, Missing, parts, read_at, spoiled};
+use super::{BLOCK, BlobStore, Missing, parts, reader};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -44,23 +44,6 @@ impl BlobStore {
         entry.map(|entry| entry.condition = to).is_some()
     }
 
-    /// Reads bytes as they are on the disk, also of a file that was set aside.
-    ///
-    /// # Errors
-    ///
-    /// See [`Missing`].
-    pub async fn read_unchecked(&self, digest: &Digest, offset: u64, length: u64) -> Result<Vec<u8>, Missing> {
-        let path = self.path(digest);
-        // The file may be set aside, and then replaced, between two of these.
-        for path in [&path, &path.with_extension(DAMAGED), &path] {
-            match read_at(path, offset, length).await {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                read => return read.map_err(spoiled),
-            }
-        }
-        Err(Missing::Damaged)
-    }
-
     /// Decides on a suspect file by its SHA-256: it becomes sound, or is set aside. `progress` gets the bytes read.
     ///
     /// # Errors
@@ -68,18 +51,24 @@ impl BlobStore {
     /// The file cannot be read for another reason than damage, or its digests cannot be written.
     pub async fn examine(&self, digest: &Digest, progress: impl Fn(u64)) -> io::Result<()> {
         let Some(size) = self.size(digest) else { return Ok(()) };
-        let (mut whole, mut sums) = (Sha256::new(), Vec::new());
+        let (mut whole, mut sums) = (Hasher::default(), Vec::new());
         for (offset, length) in parts(0..size, BLOCK) {
-            let block = match self.read_unchecked(digest, offset, length.into()).await {
-                Ok(block) => block,
+            let mut next = whole.clone();
+            let hashed = reader::blocking(self.path(digest), move |path| {
+                let block = reader::read_unchecked(path, offset, length.into())?;
+                next.update(&block);
+                Ok((next, blake3::hash(&block)))
+            });
+            let sum;
+            (whole, sum) = match hashed.await {
+                Ok(hashed) => hashed,
                 Err(Missing::File(error)) => return Err(error),
                 Err(_) => break,
             };
-            whole.update(&block);
-            sums.extend_from_slice(blake3::hash(&block).as_bytes());
+            sums.extend_from_slice(sum.as_bytes());
             progress(length.into());
         }
-        if whole.finalize().as_slice() != digest.0 {
+        if whole.digest() != *digest {
             self.set_aside(digest);
             return Ok(());
         }

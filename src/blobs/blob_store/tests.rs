@@ -42,6 +42,36 @@ async fn stored_files_are_readable_in_parts_after_a_restart() {
 }
 
 #[tokio::test]
+async fn a_block_that_is_sent_in_small_parts_is_read_once() {
+    let (directory, bytes) = (tempfile::tempdir().unwrap(), pattern(200_000));
+    let blobs = BlobStore::open(directory.path(), 1 << 20, LONG).unwrap();
+    let digest = put(&blobs, &bytes).await.unwrap();
+    assert_eq!(blobs.read(&digest, 0, 50_000).await.unwrap(), bytes[..50_000]);
+    std::fs::write(blobs.path(&digest), vec![0; 200_000]).unwrap();
+    assert!(matches!(blobs.verify(&digest).await, Err(Missing::Damaged)));
+    assert_eq!(blobs.read(&digest, 50_000, 50_000).await.unwrap(), bytes[50_000..100_000]);
+    assert_eq!(blobs.read(&digest, 100_000, 100_000).await.unwrap(), bytes[100_000..]);
+    assert!(matches!(blobs.read(&digest, 50_000, 1).await, Err(Missing::Damaged)), "the block has left the memory");
+}
+
+#[tokio::test]
+async fn a_write_that_is_cancelled_adds_nothing_and_the_file_goes_on() {
+    let (directory, bytes) = (tempfile::tempdir().unwrap(), pattern(6_000_000));
+    let blobs = BlobStore::open(directory.path(), u64::MAX, LONG).unwrap();
+    let mut draft = blobs.draft().await.unwrap();
+    while let Some(piece) = bytes[usize::try_from(draft.size()).unwrap()..].chunks(300_000).next() {
+        tokio::select! {
+            biased;
+            written = draft.write(piece) => written.unwrap(),
+            () = std::future::ready(()) => {}
+        }
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(draft.keep().await.unwrap(), (Digest::of(&bytes), 6_000_000));
+    blobs.verify(&Digest::of(&bytes)).await.unwrap();
+}
+
+#[tokio::test]
 async fn damaged_blocks_are_not_returned() {
     let directory = tempfile::tempdir().unwrap();
     let blobs = BlobStore::open(directory.path(), 1 << 20, LONG).unwrap();

@@ -12,9 +12,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ciro_domain::Digest;
+use ciro_base::hash::Hasher;
 use ciro_domain::files::FileRef;
-use sha2::{Digest as _, Sha256};
 
 use super::copy::Copy;
 use crate::archive;
@@ -134,10 +133,10 @@ impl Packed {
     ///
     /// The disk has failed.
     pub fn digests(&self, parts: &[Range<u64>]) -> io::Result<(FileRef, Vec<FileRef>)> {
-        let named = |hash: Sha256, size| FileRef { sha256: Digest(hash.finalize().into()), size };
-        let (mut whole, mut files) = (Sha256::new(), Vec::new());
+        let named = |hash: Hasher, size| FileRef { sha256: hash.digest(), size };
+        let (mut whole, mut files) = (Hasher::default(), Vec::new());
         for part in parts {
-            let mut own = (parts.len() > 1).then(Sha256::new);
+            let mut own = (parts.len() > 1).then(Hasher::default);
             for (offset, length) in blob_store::parts(part.clone(), READ_BYTES) {
                 let bytes = self.read(offset..offset + u64::from(length))?;
                 own.iter_mut().chain([&mut whole]).for_each(|hash| hash.update(&bytes));

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use ciro_base::hash;
 use nix::unistd::{AccessFlags, eaccess};
-use sha2::{Digest as _, Sha256};
 
 use super::parcel::{HARD_LINKS, INPUT, NEWEST};
 use super::report::{self, ENDED, EntryKind, Listed, Listings, Report, STARTED};
@@ -96,10 +96,7 @@ pub(super) fn note_renames(changes: &mut [Change], listings: &Listings) {
 
 /// Whether `longer` begins with the bytes of `start`.
 pub(super) fn begins_with(longer: &Path, start: &Path) -> bool {
-    let digest = |path: &Path, length: u64| {
-        let mut hash = Sha256::new();
-        io::copy(&mut File::open(path)?.take(length), &mut hash).map(|_| hash.finalize())
-    };
+    let digest = |path: &Path, length: u64| hash::of_reader(File::open(path)?.take(length));
     let compared = start.metadata().and_then(|about| Ok(digest(longer, about.len())? == digest(start, about.len())?));
     compared.unwrap_or(false)
 }

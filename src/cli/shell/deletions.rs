@@ -6,10 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io;
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest as _, Sha256};
+use ciro_base::hash;
 
 use super::changes::{Change, Edit, LOCAL_SHELL, begins_with, refusal};
 use super::names::Names;
@@ -63,9 +62,7 @@ fn content(path: &Path) -> Option<Content> {
     if let Ok(text) = path.read_link() {
         return Some(Content::Link(text));
     }
-    let mut hash = Sha256::new();
-    io::copy(&mut File::open(path).ok()?, &mut hash).ok()?;
-    Some(Content::File(hash.finalize().into()))
+    Some(Content::File(hash::of_reader(File::open(path).ok()?).ok()?.sha256.0))
 }
 
 /// The contents of the changed entries that may be copies of the lost ones.

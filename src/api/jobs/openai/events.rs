@@ -4,10 +4,10 @@
 //! event on is held back, so that an error can follow at any time, and a client sees the end only when the node sends it.
 
 use bytes::{Bytes, BytesMut};
+use ciro_base::hash::Hasher;
 use ciro_base::model::answer::{Event, Reader};
 use ciro_domain::tokens::Delivered;
 use ciro_domain::{Digest, Job};
-use sha2::{Digest as _, Sha256};
 
 #[derive(Default)]
 pub(super) struct Events {
@@ -19,7 +19,7 @@ pub(super) struct Events {
     held: BytesMut,
     has_begun: bool,
     has_ended: bool,
-    hash: Sha256,
+    hash: Hasher,
     /// All bytes so far, sent or held.
     pub size: u64,
 }
@@ -59,7 +59,7 @@ impl Events {
     /// The bytes that were held back, if the whole answer has this digest.
     pub fn rest(mut self, signed: Digest) -> Option<Bytes> {
         self.held.extend_from_slice(self.reader.rest());
-        (Digest(self.hash.finalize().into()) == signed).then(|| self.held.freeze())
+        (self.hash.digest() == signed).then(|| self.held.freeze())
     }
 }
 
