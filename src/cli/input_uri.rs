@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::error::{Failure, Kind};
+use super::known_digests::KnownDigests;
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Reference {
@@ -57,10 +57,9 @@ fn local_path(uri: &str) -> Option<PathBuf> {
 /// Computes digest and size.
 fn digest_and_size(path: &Path) -> Result<(String, u64), Failure> {
     let cannot = |error: &std::io::Error| Failure::new(Kind::Usage, format!("read {}: {error}", path.display()));
-    let mut file = std::fs::File::open(path).map_err(|error| cannot(&error))?;
-    let mut hash = Sha256::new();
-    let size = std::io::copy(&mut file, &mut hash).map_err(|error| cannot(&error))?;
-    Ok((hex::encode(hash.finalize()), size))
+    let file = std::fs::File::open(path).map_err(|error| cannot(&error))?;
+    let found = KnownDigests::of_user().of(&file).map_err(|error| cannot(&error))?;
+    Ok((hex::encode(found.sha256.0), found.size))
 }
 
 #[cfg(test)]

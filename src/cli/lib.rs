@@ -51,6 +51,7 @@ mod job;
 mod job_filters;
 mod job_list;
 mod kafka;
+mod known_digests;
 mod known_members;
 mod labels;
 mod local;

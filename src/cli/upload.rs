@@ -7,17 +7,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_base::clock;
 use ciro_base::tasks::Tasks;
+use ciro_base::{clock, hash};
 use ciro_blobs::archive;
 use ciro_blobs::outputs::Outputs;
 use ciro_domain::Digest;
 use ciro_domain::files::{FileRef, URI};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use super::client::{Call, Client, fresh};
 use super::error::{Failure, Kind, cannot};
+use super::known_digests::KnownDigests;
 use super::output;
 use super::tree::Tree;
 
@@ -48,7 +48,8 @@ pub struct Content {
 impl Content {
     pub async fn of_file(path: &Path) -> Result<Self, Failure> {
         let unreadable = |error| Failure { kind: Kind::Usage, ..cannot("read", path, &error) };
-        Self::of(File::open(path).map_err(unreadable)?).await.map_err(unreadable)
+        let file = File::open(path).map_err(unreadable)?;
+        Self::hashed(file, |file| KnownDigests::of_user().of(file)).await.map_err(unreadable)
     }
 
     pub async fn of_bytes(bytes: &[u8]) -> Result<Self, Failure> {
@@ -88,15 +89,14 @@ impl Content {
         Self::of(file).await.map_err(no_temporary)
     }
 
-    /// A file that is no pipe.
+    /// A temporary file.
     pub async fn of(mut file: File) -> io::Result<Self> {
-        let hashed = Tasks::new().spawn_blocking(move || {
-            let mut hash = Sha256::new();
-            file.rewind()?;
-            let size = io::copy(&mut io::BufReader::with_capacity(1 << 20, &file), &mut hash)?;
-            Ok(Self { file: Arc::new(file), id: FileRef { sha256: Digest(hash.finalize().into()), size } })
-        });
-        hashed.await?
+        file.rewind()?;
+        Self::hashed(file, |file| hash::of_reader(file)).await
+    }
+
+    async fn hashed(file: File, id_of: fn(&File) -> io::Result<FileRef>) -> io::Result<Self> {
+        Tasks::new().spawn_blocking(move || Ok(Self { id: id_of(&file)?, file: Arc::new(file) })).await?
     }
 
     /// The `input` of a submission.
@@ -115,6 +115,9 @@ impl Content {
         let bar = output::byte_progress(self.id.size, "uploading", shows_progress);
         let sent = self.send(client, offset, &bar).await;
         bar.finish_and_clear();
+        if sent.as_ref().is_err_and(|failure| failure.has_code("digest_mismatch")) {
+            KnownDigests::of_user().forget(&self.file);
+        }
         sent
     }
 
