@@ -921,6 +921,7 @@ pub struct VerifyCopy {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileReply {
     /// To copy: empty if the file is on disk, else copying, no_room, disk_failed or failed.
+    /// To link: copying if the receiver has no copy of its own yet, so that another node is the better source.
     /// To verify: intact, repaired, checking, missing or lost.
     /// To save: empty if the checkpoint is stored, else copying, failed (ask another node) or refused.
     #[prost(string, tag = "1")]

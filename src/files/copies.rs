@@ -1,4 +1,5 @@
 //! Copies between members. The member that has a new file asks the others to download it, until a majority has it.
+//! [`crate::copy_order`] decides whom it asks when.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,6 +14,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
 
+use super::copy_order::{CopyOrder, Voter};
 use super::{Error, Files};
 
 /// How long a member waits for its download before it answers with its progress.
@@ -23,20 +25,31 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 const STALL_MAX: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-const COPYING: &str = "copying";
+/// Interval of checks whether a voter is slow.
+const WATCH_EVERY: Duration = Duration::from_millis(100);
+
+pub(super) const COPYING: &str = "copying";
 const NO_ROOM: &str = "no_room";
 const DISK_FAILED: &str = "disk_failed";
 const ANOTHER_VOTER: &str = "another voter";
 
+#[derive(Clone, Copy)]
+pub(super) enum Asking {
+    /// For a new file.
+    MajorityFirst,
+    /// For a file that most voters probably have.
+    All,
+}
+
 impl Files {
     /// Gets a file of this node's disk to a majority of the voters. Returns the members that have it, and a time
     /// before all their confirmations. The others go on copying it.
-    pub(super) async fn replicate(&self, file: FileRef) -> Result<(BTreeSet<NodeId>, Instant), Error> {
+    pub(super) async fn replicate(&self, file: FileRef, asking: Asking) -> Result<(BTreeSet<NodeId>, Instant), Error> {
         let (own, begun) = (self.0.mesh.id(), clock::instant());
         if !self.0.disk.confirm(file) {
             return Err(Error::Unavailable("this node has lost the file before others had it".to_owned()));
         }
-        Ok((self.have_majority_copy(file, BTreeSet::from([own])).await?, begun))
+        Ok((self.have_majority_copy(file, BTreeSet::from([own]), asking).await?, begun))
     }
 
     /// Asks the other voters until a majority has the file, counting `holders`. Returns all that have it.
@@ -44,24 +57,52 @@ impl Files {
         &self,
         file: FileRef,
         mut holders: BTreeSet<NodeId>,
+        asking: Asking,
     ) -> Result<BTreeSet<NodeId>, Error> {
         let voters = self.0.client.read(|state| state.members().voters());
-        let others = voters.iter().filter(|voter| **voter != self.0.mesh.id());
-        let mut asked: FuturesUnordered<_> = others.map(|voter| self.have_copied(*voter, file)).collect();
-        // The entry does not exist yet, so only the grace keeps this node's copy.
-        let mut renewal = tokio::time::interval(self.0.options.copy_grace / 4);
-        let mut failure = None;
+        let (mut order, mut due) = self.begin_order(file, &voters, asking);
+        let (mut asked, mut failure) = (FuturesUnordered::new(), None);
         while !is_majority(&holders, &voters) {
-            tokio::select! {
-                _ = renewal.tick() => drop(self.0.disk.confirm(file)),
-                copied = asked.next() => match copied {
-                    Some(Ok(voter)) => drop(holders.insert(voter)),
-                    Some(Err(error)) => failure = failure.or(Some(error)),
-                    None => return Err(failure.unwrap_or_else(too_few)),
-                },
+            due.extend(order.due(&self.0.uplink.lock(), clock::instant()));
+            asked.extend(due.drain(..).map(|voter| self.have_copied(voter, file)));
+            // The entry does not exist yet, so only the grace keeps this node's copy.
+            self.0.disk.confirm(file);
+            match timeout(WATCH_EVERY, asked.next()).await {
+                Ok(Some(Ok(voter))) => {
+                    order.note_confirmed(voter);
+                    holders.insert(voter);
+                }
+                Ok(Some(Err(error))) => {
+                    order.note_failure();
+                    failure = failure.or(Some(error));
+                }
+                Ok(None) => return Err(failure.unwrap_or_else(too_few)),
+                Err(_) => {}
             }
         }
+        let rest = order.end(&holders, &mut self.0.uplink.lock());
+        rest.into_iter().for_each(|voter| self.ask_to_catch_up(voter, file));
         Ok(holders)
+    }
+
+    fn begin_order(&self, file: FileRef, voters: &BTreeSet<NodeId>, asking: Asking) -> (CopyOrder, Vec<NodeId>) {
+        let mesh = &self.0.mesh;
+        let describe =
+            |&id: &NodeId| Voter { id, is_connected: mesh.is_connected(id), round_trip: mesh.round_trip(id) };
+        let others: Vec<Voter> = voters.iter().filter(|voter| **voter != mesh.id()).map(describe).collect();
+        let needed = match asking {
+            Asking::MajorityFirst => voters.len() / 2 + usize::from(!voters.contains(&mesh.id())),
+            Asking::All => others.len(),
+        };
+        CopyOrder::begin(file.size, needed, others, &self.0.uplink.lock(), clock::instant())
+    }
+
+    /// A voter that misses this request finds the file in the list.
+    fn ask_to_catch_up(&self, voter: NodeId, file: FileRef) {
+        let files = self.clone();
+        self.0.tasks.spawn_until_stopped("files-rest", async move {
+            files.ask(voter, Body::Copy(wire::file_to_proto(file))).await;
+        });
     }
 
     /// Asks a member until it has the file.

@@ -16,6 +16,7 @@ mod bucket;
 mod census;
 mod checkpoints;
 mod copies;
+mod copy_order;
 mod directory;
 mod disk;
 mod download;
@@ -144,6 +145,7 @@ struct Shared {
     uploads: uploads::Uploads,
     saves: checkpoints::Saves,
     downloads: download::Downloads,
+    uplink: Mutex<copy_order::Uplink>,
     repair: repair::Progress,
     inventory: Mutex<inventory::Inventory>,
     lost_objects: Mutex<BTreeSet<Object>>,
@@ -194,6 +196,7 @@ impl Opened {
             uploads: Default::default(),
             saves: Default::default(),
             downloads: Default::default(),
+            uplink: Mutex::new(copy_order::Uplink::new(clock::instant())),
             repair: Default::default(),
             lost_objects: Default::default(),
             without_room: Default::default(),

@@ -4,18 +4,18 @@
 //! secrets need a closed cluster.
 
 use bytes::Bytes;
-use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileReply, FileRequest, VerifyCopy};
+use ciro_base::{clock, wire};
 use ciro_blobs::blob_store::{Condition, Missing};
 use ciro_domain::check::CheckOf;
 use ciro_domain::feature_level::MARKET;
-use ciro_domain::files::{File, FileKey, Kind, Place};
+use ciro_domain::files::{File, FileKey, FileRef, Kind, Place};
 use ciro_domain::{Digest, JobId, PeerId, State, WorkerId};
 use ciro_mesh::fetch::PART_MAX;
 use tokio::time::timeout;
 
-use super::copies::ANSWER_AFTER;
+use super::copies::{ANSWER_AFTER, COPYING};
 use super::{Error, Files};
 
 const GONE: &str = "gone";
@@ -27,9 +27,7 @@ impl Files {
         let is_member = self.0.mesh.members().contains(&peer);
         let reply = match wire::decode::<FileRequest>(request)?.body? {
             Body::Read(range) => return self.serve_read(peer, is_member, &range).await.as_ref().map(wire::encode),
-            Body::Link(sha256) => {
-                FileReply { url: self.link(peer, wire::digest(&sha256)?).await, ..Default::default() }
-            }
+            Body::Link(sha256) => self.answer_link(peer, wire::digest(&sha256)?).await,
             Body::Save(save) => self.answer_save(peer, &save).await?,
             Body::Copy(file) if is_member => self.answer_copy(peer, wire::file_from_proto(&file)?).await,
             Body::CheckCopies(question) if is_member => self.answer_check(&question),
@@ -50,7 +48,7 @@ impl Files {
     async fn serve_read(&self, peer: PeerId, is_member: bool, range: &FetchRange) -> Option<FetchReply> {
         let sha256 = wire::digest(&range.sha256).filter(|_| range.length <= PART_MAX)?;
         let read = match is_member {
-            true => self.read_for_member(sha256, range).await,
+            true => self.read_for_member(peer, sha256, range).await,
             false => self.read_for_worker(peer, sha256, range).await,
         };
         Some(match read {
@@ -60,11 +58,14 @@ impl Files {
     }
 
     /// A block counts as gone only when the copy is known to be damaged, and not just the digests of its blocks.
-    async fn read_for_member(&self, sha256: Digest, range: &FetchRange) -> Result<Bytes, &'static str> {
+    async fn read_for_member(&self, member: PeerId, sha256: Digest, range: &FetchRange) -> Result<Bytes, &'static str> {
         let mut read = self.read_own(sha256, range.offset, range.length).await;
         if matches!(read, Err(Missing::Damaged)) {
             let _ = timeout(ANSWER_AFTER, self.examine_own(sha256)).await;
             read = self.read_own(sha256, range.offset, range.length).await;
+        }
+        if read.is_ok() {
+            self.0.uplink.lock().note_sent(member, range.length.into(), clock::instant());
         }
         let is_suspect = self.0.disk.blobs.condition(&sha256) == Some(Condition::Suspect);
         read.map_err(|missing| if is_suspect || matches!(missing, Missing::File(_)) { FAILED } else { GONE })
@@ -106,13 +107,19 @@ impl Files {
         self.0.client.load_archived(job).await.map_err(|_| FAILED)?.as_ref().and_then(part).ok_or(GONE)
     }
 
-    /// An address at which the worker can download the file from the bucket. Empty if there is none.
-    async fn link(&self, worker: WorkerId, sha256: Digest) -> String {
-        match (&self.0.bucket, self.file_of_run(worker, sha256).await) {
-            (Some(bucket), Ok((_, Location::Stored(_, File { place: Place::Bucket(object), .. })))) => {
-                bucket.link(object).unwrap_or_default()
+    /// Has an address at which the worker can download the file from the bucket, or says that this node lacks its copy.
+    async fn answer_link(&self, worker: WorkerId, sha256: Digest) -> FileReply {
+        let Ok((size, Location::Stored(_, file))) = self.file_of_run(worker, sha256).await else {
+            return FileReply::default();
+        };
+        match (file.place, &self.0.bucket) {
+            (Place::Bucket(object), Some(bucket)) => {
+                FileReply { url: bucket.link(object).unwrap_or_default(), ..FileReply::default() }
             }
-            _ => String::new(),
+            (Place::Members, _) if !self.0.disk.has(FileRef { sha256, size }) => {
+                FileReply { code: COPYING.to_owned(), ..FileReply::default() }
+            }
+            _ => FileReply::default(),
         }
     }
 

@@ -5,6 +5,7 @@
 //! job its inputs, and every job that has just completed its output.
 
 mod copies;
+mod majority;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};

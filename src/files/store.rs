@@ -7,6 +7,7 @@ use ciro_domain::files::{Copies, File, FileCommand, FileError, FileKey, FileRef,
 use ciro_domain::{Digest, Rejection};
 use tokio::time::timeout;
 
+use super::copies::Asking;
 use super::{Error, Files, LOG_LIMIT};
 
 /// How often the copies are confirmed again, because that took long or the voters have changed.
@@ -67,10 +68,10 @@ impl Files {
             self.probe_piece(sha256, file).await?;
             let file = FileRef { sha256, size: file.size };
             match self.copy(file, None).await {
-                Ok(()) => self.replicate(file).await.map(drop),
+                Ok(()) => self.replicate(file, Asking::All).await.map(drop),
                 // The other voters may still be a majority.
                 Err(Error::NoRoom(_) | Error::DiskFailed(_)) => {
-                    self.have_majority_copy(file, BTreeSet::new()).await.map(drop)
+                    self.have_majority_copy(file, BTreeSet::new(), Asking::All).await.map(drop)
                 }
                 Err(error) => Err(error),
             }
@@ -107,13 +108,14 @@ impl Files {
     /// grace, and if it took longer than all of it, the copies are confirmed once more.
     async fn store_on_members(&self, file: FileRef, command: impl Fn(Copies) -> FileCommand) -> Result<(), Error> {
         let grace = self.0.options.copy_grace;
-        for _ in 0..ROUNDS_MAX {
-            let (holders, begun) = self.replicate(file).await?;
+        for round in 0..ROUNDS_MAX {
+            let asking = if round == 0 { Asking::MajorityFirst } else { Asking::All };
+            let (holders, begun) = self.replicate(file, asking).await?;
             if begun.elapsed() > grace / 2 {
                 continue;
             }
             match self.commit(command(Copies::Members(holders))).await {
-                Ok(()) if begun.elapsed() > grace => return self.replicate(file).await.map(drop),
+                Ok(()) if begun.elapsed() > grace => return self.replicate(file, Asking::All).await.map(drop),
                 Err(Error::Refused(Rejection::File(FileError::TooFewCopies))) => {}
                 committed => return committed,
             }

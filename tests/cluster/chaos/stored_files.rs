@@ -33,7 +33,8 @@ pub async fn client(client: Client, nodes: usize, seed: u64, stop: CancellationT
                 }
             }
             None => {
-                let bytes = random(2 * BLOCK + 1_000);
+                // Only a large file goes to a majority first.
+                let bytes = random(if rng.random_bool(0.3) { 9 * BLOCK } else { 2 * BLOCK + 1_000 });
                 let stored = tokio::time::timeout(secs(3), put_as(&client, node, &name(&bytes), &bytes)).await;
                 acknowledged.extend(stored.ok().flatten().filter(|answer| answer.status == 201).map(|_| name(&bytes)));
             }
