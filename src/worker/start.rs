@@ -353,18 +353,18 @@ impl Resources {
         let (done, ended) = mpsc::channel(DONE_MAX);
         let Stores { inputs, output_policy, logs, checkpoints, shared_files, disk } = stores;
         let cleaner = Cleaner { disk: Arc::clone(&disk), client: coordinator_client.clone(), outbox: outbox.clone() };
-        let output_server = OutputServer::new(output_policy.blobs.clone(), checkpoints.clone(), logs.clone());
+        let outputs = output_policy.blobs.clone();
+        let output_server = OutputServer::new(outputs.clone(), checkpoints.clone(), logs.clone());
         let executor = Executor::new(settings.job_type_configs.clone(), workspace)
             .with_output_policy(output_policy.clone())
             .with_warm_limits(settings.warm_limits());
         executor.watch_readiness(tasks, &gpus);
         let stop = CancellationToken::new();
-        let stored_files = StoredFiles::new(Arc::clone(&inputs), coordinator_client.clone());
         let attempt_runner = Arc::new(AttemptRunner {
             slots,
             executor,
+            stored_files: StoredFiles::new(Arc::clone(&inputs), outputs, coordinator_client.clone()),
             inputs,
-            stored_files,
             shared_files,
             checkpoints: Checkpoints::new(checkpoints, coordinator_client.clone(), settings.owner.save_grace_max),
             output_policy,

@@ -1,9 +1,11 @@
 //! Downloads the files of a job that the coordinators store: its input, attachments and secrets, and the outputs of its parents.
 //!
 //! A job can name only files whose bytes its client has delivered, or its jobs have written. So the cache serves them by digest alone, and a file
-//! is downloaded once for any number of jobs. Secrets stay in memory.
+//! is downloaded once for any number of jobs, or copied from this worker's outputs. Secrets stay in memory.
 //!
 //! A download is limited by its progress, and does not count towards the job's timeout.
+
+mod choice;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -14,7 +16,7 @@ use ciro_base::secret::Secret;
 use ciro_base::wire::proto::job::v1::Secrets;
 use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, file_request};
 use ciro_base::{clock, wire};
-use ciro_blobs::blob_store::{BlobStore, BlobWriter, Pin};
+use ciro_blobs::blob_store::{self, BLOCK, BlobStore, BlobWriter, Pin};
 use ciro_domain::Digest;
 use ciro_domain::files::FileRef;
 use ciro_mesh::Lane;
@@ -23,6 +25,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tracing::{debug, info};
 
+use self::choice::{Choice, Node};
 use super::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
 use super::executor::{Attempt, Failure};
 use super::inputs::{Inputs, keep, mismatch, not_found, trouble, unreachable};
@@ -38,6 +41,7 @@ const CHECKED_MAX: usize = 10_000;
 
 pub(super) struct StoredFiles {
     inputs: Arc<Inputs>,
+    outputs: BlobStore,
     coordinators: CoordinatorClient,
     /// Attempts that need the same file take turns.
     turns: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
@@ -52,8 +56,8 @@ enum Target<'a> {
 }
 
 impl StoredFiles {
-    pub fn new(inputs: Arc<Inputs>, coordinators: CoordinatorClient) -> Self {
-        Self { inputs, coordinators, turns: Mutex::default(), checked: Mutex::default() }
+    pub fn new(inputs: Arc<Inputs>, outputs: BlobStore, coordinators: CoordinatorClient) -> Self {
+        Self { inputs, outputs, coordinators, turns: Mutex::default(), checked: Mutex::default() }
     }
 
     /// Downloads the attachments, the outputs of the parents and the secrets.
@@ -79,7 +83,10 @@ impl StoredFiles {
     pub async fn bring_checkpoint(&self, work: &Attempt, large: &BlobStore) -> Result<(), Failure> {
         let Some(file) = work.extras.checkpoint else { return Ok(()) };
         let is_split = work.extras.takes_parts && file.size > work.extras.file_max_bytes;
-        let pin = if is_split { self.through_coordinators(file, large).await? } else { self.file(file).await? };
+        let pin = match is_split {
+            true => self.through_coordinators(file, large, &Choice::new(rand::random())).await?,
+            false => self.file(file).await?,
+        };
         *work.extras.checkpoint_file.lock() = Some(pin.last_use());
         Ok(())
     }
@@ -95,9 +102,15 @@ impl StoredFiles {
             return Ok(pin);
         }
         let started = clock::instant();
-        let (pin, from) = match self.through_link(file).await {
+        if let Some(pin) = self.copy_own_output(file).await {
+            info!(sha256 = %file.sha256, bytes = file.size, "file copied from this worker's outputs");
+            self.is_intact(&pin, file.sha256, async { true }).await;
+            return Ok(pin);
+        }
+        let mut choice = Choice::new(rand::random());
+        let (pin, from) = match self.through_link(file, &mut choice).await {
             Some(pin) => (pin, "bucket"),
-            None => (self.through_coordinators(file, blobs).await?, "coordinators"),
+            None => (self.through_coordinators(file, blobs, &choice).await?, "coordinators"),
         };
         info!(sha256 = %file.sha256, bytes = file.size, from, took_ms = started.elapsed().as_millis(), "file downloaded");
         self.is_intact(&pin, file.sha256, async { true }).await;
@@ -128,45 +141,73 @@ impl StoredFiles {
         turn
     }
 
-    /// `None` if the cluster gives no link, or the link does not work here.
-    async fn through_link(&self, file: FileRef) -> Option<Pin> {
-        let node = self.coordinators.next().filter(|_| file.size > PART_MAX.into())?;
+    /// `None` unless the file is an earlier output of this worker, and still intact.
+    async fn copy_own_output(&self, file: FileRef) -> Option<Pin> {
+        let _output = self.outputs.pin(&file.sha256).filter(|_| self.outputs.size(&file.sha256) == Some(file.size))?;
+        let mut draft = self.inputs.cache().draft().await.ok()?;
+        for (offset, length) in blob_store::parts(0..file.size, BLOCK) {
+            draft.write(&self.outputs.read(&file.sha256, offset, length).await.ok()?).await.ok()?;
+        }
+        keep(self.inputs.cache(), draft, &file.sha256).await.ok()
+    }
+
+    /// Asks nodes for a link until one has a link or a copy. Those without either are noted in `choice`.
+    async fn link(&self, file: FileRef, choice: &mut Choice) -> Option<reqwest::Url> {
         let link = FileRequest { body: Some(file_request::Body::Link(Bytes::copy_from_slice(&file.sha256.0))) };
-        let answer = self.coordinators.mesh.request(node, Lane::Files, wire::encode(&link), ANSWER_LIMIT).await.ok()?;
-        let fetched = self.inputs.fetch_link(wire::decode::<FileReply>(answer)?.url.parse().ok()?, file).await;
+        loop {
+            let node = choice.among(&self.connected()).filter(|node| !choice.without_copy.contains(node))?;
+            let answer = self.coordinators.mesh.request(node, Lane::Files, wire::encode(&link), ANSWER_LIMIT).await;
+            match answer.ok().and_then(wire::decode::<FileReply>) {
+                Some(reply) if reply.code.is_empty() => return reply.url.parse().ok(),
+                _ => choice.without_copy.insert(node),
+            };
+        }
+    }
+
+    fn connected(&self) -> Vec<Node> {
+        let CoordinatorClient { mesh, coordinators, .. } = &self.coordinators;
+        let node =
+            |id| Node { id, answers: coordinators.answers(id, clock::instant()), round_trip: mesh.round_trip(id) };
+        coordinators.all(|id| mesh.is_connected(id)).into_iter().map(node).collect()
+    }
+
+    /// `None` if the cluster gives no link, or the link does not work here.
+    async fn through_link(&self, file: FileRef, choice: &mut Choice) -> Option<Pin> {
+        if file.size <= PART_MAX.into() {
+            return None;
+        }
+        let fetched = self.inputs.fetch_link(self.link(file, choice).await?, file).await;
         fetched.inspect_err(|failure| info!(reason = failure.detail, "no download from the bucket")).ok()
     }
 
-    async fn through_coordinators(&self, file: FileRef, blobs: &BlobStore) -> Result<Pin, Failure> {
+    async fn through_coordinators(&self, file: FileRef, blobs: &BlobStore, choice: &Choice) -> Result<Pin, Failure> {
         let mut draft = blobs.draft().await.map_err(trouble)?;
-        self.download(file, Target::Disk(&mut draft)).await?;
+        self.download(file, choice, Target::Disk(&mut draft)).await?;
         keep(blobs, draft, &file.sha256).await
     }
 
     async fn secrets(&self, file: FileRef) -> Result<BTreeMap<String, Secret>, Failure> {
         let mut bytes = Vec::new();
-        self.download(FileRef { size: file.size.min(PART_MAX.into()), ..file }, Target::Memory(&mut bytes)).await?;
+        let head = FileRef { size: file.size.min(PART_MAX.into()), ..file };
+        self.download(head, &Choice::new(rand::random()), Target::Memory(&mut bytes)).await?;
         let secrets = (Digest::of(&bytes) == file.sha256).then(|| wire::decode::<Secrets>(bytes.into())).flatten();
         let variables = secrets.ok_or_else(|| mismatch("the secrets are damaged"))?.variables;
         Ok(variables.into_iter().map(|variable| (variable.name, Secret::new(variable.value))).collect())
     }
 
     /// Each coordinator continues where the one before it stopped. Each of them asks the other members too.
-    async fn download(&self, file: FileRef, mut target: Target<'_>) -> Result<(), Failure> {
+    async fn download(&self, file: FileRef, choice: &Choice, mut target: Target<'_>) -> Result<(), Failure> {
         let CoordinatorClient { mesh, coordinators, .. } = &self.coordinators;
         let (mut offset, mut progressed, mut lacking) = (0, clock::instant(), BTreeSet::new());
         while offset < file.size {
-            let connected = coordinators.all(|node| mesh.is_connected(node));
-            if !connected.is_empty() && connected.is_subset(&lacking) {
+            let (without, able): (Vec<_>, Vec<_>) =
+                self.connected().into_iter().partition(|it| lacking.contains(&it.id));
+            if able.is_empty() && !without.is_empty() {
                 return Err(not_found(format!("the coordinators do not have file {} for this job", file.sha256)));
             } else if progressed.elapsed() > STALL_MAX {
                 return Err(unreachable(format!("the coordinators sent {offset} of {} bytes of a file", file.size)));
             }
-            let now = clock::instant();
-            let nearest = connected
-                .difference(&lacking)
-                .min_by_key(|node| (!coordinators.answers(**node, now), mesh.round_trip(**node)));
-            if let Some(&node) = nearest {
+            if let Some(node) = choice.among(&able) {
                 let mut parts = fetch::file(mesh, node, file.sha256, offset..file.size);
                 let missed = loop {
                     match parts.next().await.transpose() {

@@ -39,6 +39,7 @@ mod files_bucket;
 mod files_copies;
 mod files_directory;
 mod files_faults;
+mod files_majority;
 mod files_outputs;
 mod formation;
 mod full_disk;

@@ -1,18 +1,19 @@
 //! Sends jobs to the workers that have their large files, their image, or a kept process for them.
 //!
-//! The leader remembers whom it gave such jobs, so no digest is announced and no worker can claim one. While a holder
-//! has room, the bids of other workers that are not cheaper are left out. The cost of a bid does not change. One job
+//! The leader remembers whom it gave such jobs, and knows who ran their parents. So no digest is announced and no
+//! worker can claim one. While a holder has room, the bids of other workers that are not cheaper are left out. The cost of a bid does not change. One job
 //! makes a stranger a holder, so its cache leaves out no bid of a trusted worker.
 //!
 //! Absent: jobs with redundancy or a check, whose workers are chosen for independence.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::refusal::Refusal;
 use ciro_domain::worker::REPUTATION_START;
-use ciro_domain::{Digest, Job, Price, Timestamp, WorkerId};
+use ciro_domain::{Digest, Job, Price, State, Timestamp, WorkerId};
 
 use super::job_bids::{Candidate, JobBids};
 use super::likeness::LARGE_BYTES;
@@ -94,6 +95,16 @@ impl Holders {
         data.iter().filter(|it| age(it).is_some_and(|age| age < it.held_for)).map(|it| it.bytes).sum()
     }
 
+    /// The worker of a parent still has the output that the job gets.
+    pub fn note_parents(&mut self, state: &State, jobs: &[Arc<Job>], at: Timestamp, now: Instant) {
+        let outputs =
+            jobs.iter().flat_map(|job| job.spec.output_parents().zip(job.spec.parent_outputs().unwrap_or(&[])));
+        let parents = outputs.filter(|(_, output)| output.file.size >= LARGE_BYTES).filter_map(|(id, _)| state.job(id));
+        let is_recent = |ended| Duration::from_millis(at.since(ended)) < HELD_FOR;
+        let outcomes = parents.filter(|it| it.finished_at.is_some_and(is_recent)).filter_map(|it| it.outcome.as_ref());
+        self.0.extend(outcomes.map(|outcome| ((outcome.output_sha256, outcome.worker), now)));
+    }
+
     pub fn note(&mut self, round: &Round, wins: &[Win], now: Instant) {
         for (job, data) in round.jobs.iter().map(|job| (job.id, data_of(job))).filter(|(_, data)| !data.is_empty()) {
             let Some(win) = wins.iter().find(|win| win.job == job) else { continue };
@@ -109,8 +120,6 @@ impl Holders {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use ciro_base::clock;
     use ciro_domain::container::Container;
     use ciro_domain::extension::{JobExtension, WorkerExtension};

@@ -110,6 +110,7 @@ impl RoundPlanner {
         vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
         let has_large = classes.iter().any(|(_, example)| example.spec.needs_more_than_a_slot());
         self.fleet.pool(classes, now);
+        self.memory.holders.note_parents(state, &jobs, at, now);
         let mut free_workers = self.shortlist(state, &jobs, &vetting, input);
         if has_large && !jobs.is_empty() {
             let mut gate = RedundancyGate::among(&self.fleet);
