@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Checks and tests the Python package in sdk/python. Installs the tools for that into the cache.
 #
-#   scripts/python.sh check               ruff on source, tests, examples and the soak; mypy --strict on all but the tests
+#   scripts/python.sh check               ruff on source, tests, examples, the soak and newer benchmarks; mypy --strict on all but the tests
 #   scripts/python.sh test [OPTION...]    pytest with these options, against development networks; without -k, the examples too
 #   scripts/python.sh newest              the quick tests with the newest dependencies that pip resolves
 #   scripts/python.sh install             installs the directory, a wheel and a git URL, each into a new environment
@@ -30,6 +30,7 @@ use_programs() {
 check() {
   local example
   local -a examples=("$ROOT"/examples/*/{client,submit,sweep}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
+  local -a benchmarks=({calls,calls_client,distance,links,machines,turns}.py)
   cd "$SDK"
   ruff check --no-cache . "${examples[@]}"
   ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"
@@ -42,6 +43,10 @@ check() {
   cd "$ROOT/tests/soak"
   ruff check --no-cache --config "$SDK/pyproject.toml" .
   ruff format --no-cache --check --config "$SDK/pyproject.toml" .
+  cd "$ROOT/tests/bench"
+  ruff check --no-cache --config "$SDK/pyproject.toml" "${benchmarks[@]}"
+  ruff format --no-cache --check --config "$SDK/pyproject.toml" "${benchmarks[@]}"
+  MYPYPATH=$SDK/src "${mypy[@]}" --config-file "$SDK/pyproject.toml" --ignore-missing-imports "${benchmarks[@]}"
 }
 
 newest() {

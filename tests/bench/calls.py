@@ -9,7 +9,6 @@ import contextlib
 import functools
 import json
 import os
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -18,11 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from distance import Distance
+from turns import Figures, in_turns
 
 HERE = Path(__file__).resolve().parent
 ROUND_TRIP_SECS = 0.1
-
-Figures = dict[str, float]
 
 
 class Build:
@@ -58,7 +56,9 @@ class Build:
         return {int(path.read_text()) for path in Path(self.env["CIRO_DEVNET_DIR"]).glob("node-*/p2p.port")}
 
     def client(self, measure: str, leader: str = "") -> Any:
-        return json.loads(self.output_of(sys.executable, HERE / "calls_client.py", measure, CIRO_NODE=leader or self.leader()))
+        return json.loads(
+            self.output_of(sys.executable, HERE / "calls_client.py", measure, CIRO_NODE=leader or self.leader())
+        )
 
     def job_rates(self) -> Figures:
         def rate(kind: str, jobs: int) -> float:
@@ -79,17 +79,6 @@ def round_trips(distance: Distance, build: Build) -> Figures:
     near = seconds(lambda *_: False)
     layouts = {"all machines apart": lambda *_: True, "the nodes together": lambda *ports: not nodes.issuperset(ports)}
     return {f"round trips with {name}": (seconds(layout) - near) / ROUND_TRIP_SECS for name, layout in layouts.items()}
-
-
-def in_turns(builds: list[Build], measure: Callable[[Build], Figures], turns: int) -> None:
-    """Prints each build's median, and the ratio of the last one to the first. Each turn begins with another build."""
-    found: dict[str, list[Figures]] = {build.name: [] for build in builds}
-    for turn in range(turns):
-        for build in builds[turn % len(builds) :] + builds[: turn % len(builds)]:
-            found[build.name].append(measure(build))
-    for row in found[builds[0].name][0]:
-        medians = [statistics.median(it[row] for it in figures) for figures in found.values()]
-        print(*(f"{it:10.1f}" for it in medians), f"{medians[-1] / medians[0]:6.2f}  {row}", flush=True)
 
 
 def main() -> None:

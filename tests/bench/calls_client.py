@@ -29,7 +29,9 @@ def metric(name: str) -> float:
 
 def warm_call() -> Callable[[], object]:
     salt = time.time_ns()
-    function = ciro.function(keep_warm=10, packages=["numpy"], **OPTIONS)(lambda size: int(numpy.ones(size).sum()) + salt)
+    function = ciro.function(keep_warm=10, packages=["numpy"], **OPTIONS)(
+        lambda size: int(numpy.ones(size).sum()) + salt
+    )
     for _ in range(5):
         assert function.remote(1) == salt + 1
     return functools.partial(function.remote, 1)
