@@ -35,6 +35,12 @@ async fn a_kept_container_serves_one_client_and_one_image_within_the_owners_limi
         assert_eq!(jobs.earlier_jobs(&cluster).await, 0);
     }
 
+    // The kernel kills only the child, and the earlier job's files are the cause.
+    let fill =
+        "(for i in 1 2 3 4 5; do dd if=/dev/zero of=/tmp/$n-$i bs=7M count=1 2>/dev/null || exit; done) && echo $n";
+    let small = jobs_with(&image, 64);
+    assert_eq!([small.output(&cluster, fill).await, small.output(&cluster, fill).await], ["1", "1"]);
+
     // The owner gives the name to another image.
     podman.push("warm:1", "second", &[]);
     podman.ask(&["pull", &image]);
