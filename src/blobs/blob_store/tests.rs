@@ -1,5 +1,7 @@
 //! Tests with real files.
 
+use ciro_base::tasks::Tasks;
+
 use super::*;
 
 const LONG: Duration = Duration::from_secs(3_600);
