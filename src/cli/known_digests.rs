@@ -28,9 +28,9 @@ const PLACES: u64 = 1 << 16;
 const BYTES_MIN: u64 = 4 << 20;
 const OLD_SECS: i64 = 60;
 
-/// The magic numbers of ext4, XFS, Btrfs, F2FS, ZFS, overlayfs and NFS. FAT, FUSE and SMB may have no true time of
-/// change, and tmpfs notes no write through a memory map.
-const FILE_SYSTEMS: [u32; 7] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0x2FC1_2FC1, 0x794C_7630, 0x6969];
+/// The magic numbers of ext4, XFS, Btrfs, F2FS and ZFS. FAT and squashfs have no true time of change, and tmpfs notes
+/// no write through a memory map. Any of them may lie behind overlayfs, FUSE or a network.
+const FILE_SYSTEMS: [u32; 5] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010, 0x2FC1_2FC1];
 
 pub(super) struct KnownDigests {
     /// `None` if this user has no directory for caches.
@@ -75,8 +75,10 @@ impl KnownDigests {
         Some(Entry { path: directory.join((about.ino() % PLACES).to_string()), stamp: stamp(about) })
     }
 
+    /// The tools for reproducible disk images give every file the same time of change, in whole seconds.
     fn is_old(&self, about: &Metadata) -> bool {
-        i64::try_from(self.now.0 / 1_000).is_ok_and(|now| about.mtime().max(about.ctime()) < now - OLD_SECS)
+        let is_before = |now: i64| about.mtime().max(about.ctime()) < now - OLD_SECS;
+        about.ctime_nsec() != 0 && i64::try_from(self.now.0 / 1_000).is_ok_and(is_before)
     }
 }
 
@@ -123,12 +125,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn no_file_in_memory_is_remembered() {
+        assert!(!File::open("/dev/shm").is_ok_and(|directory| notes_every_change(&directory)));
+    }
+
+    #[test]
     fn an_old_file_is_read_once_and_again_after_any_change() {
         // The directory for temporary files may be in memory.
         let directory = tempfile::tempdir_in(files::parent(&std::env::current_exe().unwrap())).unwrap();
         let (path, mut bytes) = (directory.path().join("model"), vec![1; 5 << 20]);
         std::fs::write(&path, &bytes).unwrap();
-        let is_listed = notes_every_change(&File::open(&path).unwrap());
+        let is_listed = notes_every_change(&File::open(&path).unwrap()) && path.metadata().unwrap().ctime_nsec() != 0;
         let cache = |secs: u64| KnownDigests {
             directory: Some(directory.path().join("digests")),
             now: clock::now().after_ms(secs * 1_000),
