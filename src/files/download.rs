@@ -88,13 +88,14 @@ impl Files {
 
     async fn check_or_download(&self, file: FileRef, first: Option<NodeId>) -> Result<(), Error> {
         let disk = &self.0.disk;
+        let is_first_copy = first.is_some() && disk.blobs.condition(&file.sha256).is_none();
         let was_intact = disk.has(file) && self.is_own_copy_intact(file).await?;
         self.examine_own(file.sha256).await;
         if !disk.has(file) {
             let _permit = self.0.downloads.downloads.acquire().await;
             self.download(file, first).await?;
         }
-        disk.note_checked(file.sha256, !was_intact);
+        disk.note_checked(file.sha256, !was_intact && !is_first_copy);
         Ok(())
     }
 
@@ -146,7 +147,9 @@ impl Files {
         let others =
             self.other_members().into_iter().filter(|other| Some(*other) != first && mesh.is_connected(*other));
         let mut members = first.into_iter().chain(others).collect::<Vec<_>>().into_iter().cycle();
+        let mut give_up = clock::instant();
         loop {
+            let before = draft.size();
             if let Some(member) = members.next() {
                 let mut parts = fetch::file(mesh, member, file.sha256, draft.size()..file.size);
                 while let Some(Ok(part)) = parts.next().await {
@@ -156,8 +159,15 @@ impl Files {
             let Some((offset, length)) = blob_store::parts(draft.size()..file.size, BLOCK).next() else {
                 return Ok(());
             };
-            let part = self.read_from_any(file.sha256, offset, length).await?;
-            self.append(draft, file, &part).await?;
+            if offset > before {
+                give_up = clock::instant() + fetch::OUTAGE_MAX;
+            }
+            match self.read_from_any(file.sha256, offset, length).await {
+                Err(Error::Unavailable(_)) if clock::instant() < give_up => {
+                    tokio::time::sleep(fetch::OUTAGE_PAUSE).await
+                }
+                part => self.append(draft, file, &part?).await?,
+            }
         }
     }
 

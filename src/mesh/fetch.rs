@@ -36,9 +36,9 @@ pub const LOG_WAIT: Duration = Duration::from_secs(2);
 /// As [`ANSWER_LIMIT`], for a coordinator, which may have to ask other members or a bucket.
 const NODE_LIMIT: Duration = Duration::from_secs(10);
 
-/// How long a download that has begun waits for a worker that can not be reached, and the pause between its tries.
-const OUTAGE_MAX: Duration = Duration::from_secs(20);
-const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
+/// How long a download that has begun waits for a source that can not be reached, and the pause between its tries.
+pub const OUTAGE_MAX: Duration = Duration::from_secs(20);
+pub const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
 
 /// Number of tries, and the pause between them, when a worker is busy.
 const BUSY_TRIES: u32 = 20;
@@ -72,7 +72,8 @@ pub fn output(mesh: &Handle, worker: WorkerId, digest: Digest, range: Range<u64>
     download(mesh, Source::Worker(worker), digest, range)
 }
 
-/// As [`output`], for a stored file on a coordinator. Its errors call the coordinator a worker, so they are not shown.
+/// As [`output`], for a stored file on a coordinator. Every part fails at once, since another coordinator may have it.
+/// The errors call the coordinator a worker, so they are not shown.
 pub fn file(mesh: &Handle, node: NodeId, digest: Digest, range: Range<u64>) -> Parts {
     download(mesh, Source::Node(node), digest, range)
 }
@@ -116,7 +117,8 @@ impl Download {
             let end = (offset + 1).next_multiple_of(PART_MAX.into()).min(range.end);
             let reservation = window.reserve(end - offset).await;
             let (download, at, (arrived, part)) = (self.clone(), offset, oneshot::channel());
-            let patience = if at == range.start { Duration::ZERO } else { OUTAGE_MAX };
+            let waits = at > range.start && matches!(self.source, Source::Worker(_));
+            let patience = if waits { OUTAGE_MAX } else { Duration::ZERO };
             offset += u64::from(reservation.length);
             place.send(part);
             self.mesh.tasks.spawn_until_stopped("download-part", async move {
