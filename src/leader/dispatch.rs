@@ -5,8 +5,8 @@
 //! has an attempt repeats its answer. An accepted assignment has started; a declined job is
 //! announced again.
 //!
-//! The start of a very short job, or of one for a kept process whose last job was short, is recorded only if its
-//! assignment is sent again. Most have ended by then, which saves one of their four commands.
+//! The start of a very short job is recorded only if its assignment is sent again, and that of a job for a kept process
+//! whose last job was short after [`START_DELAY`]. Most have ended by then, which saves one of their four commands.
 //!
 //! Doubtful deliveries (repeats, and those to workers that have not answered lately) take at most
 //! half of the slots, and unreachable workers are retried with exponential back-off, so they do not
@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::{metrics, traces};
 use ciro_base::wire::proto::job::v1 as job_proto;
 use ciro_base::wire::proto::mesh::v1 as proto;
@@ -36,6 +37,9 @@ use super::market::pauses;
 
 /// Pause before an assignment is sent again whose answer was not recorded. By then a short job has left its waiting slot.
 const RESEND_AFTER: Duration = Duration::from_millis((BACKLOG_MS * WAIT_FACTOR) as u64);
+
+/// It is over before a silent worker counts as offline, because only a run that has started waits for its worker.
+const START_DELAY: Duration = Duration::from_millis(250);
 
 /// Back-off for a worker that could not be reached: the first pause, doubled each time up to the longest.
 const BACKOFF_FIRST: Duration = Duration::from_millis(500);
@@ -105,7 +109,7 @@ pub(super) struct Item {
     warm: Option<ciro_domain::keep_warm::Warm>,
 }
 
-pub(super) async fn run(term: TermContext) {
+pub(super) async fn run(term: TermContext, tasks: Tasks) {
     let mut applied = term.context.client.applied();
     let mut deliveries: FuturesUnordered<BoxFuture<'static, CompletedDelivery>> = FuturesUnordered::new();
     let mut sent = DeliveryLog::default();
@@ -115,7 +119,7 @@ pub(super) async fn run(term: TermContext) {
         }
         let scan_started = clock::instant();
         for batch in due(&term, &mut sent, DELIVERIES_MAX.saturating_sub(deliveries.len())) {
-            deliveries.push(Box::pin(deliver(term.clone(), batch)));
+            deliveries.push(Box::pin(deliver(term.clone(), tasks.clone(), batch)));
         }
         let pause = pauses::after_scan(scan_started.elapsed()).min(PAUSE_MAX);
         let has_runs = term.context.client.read(|state| state.undelivered_runs().next().is_some());
@@ -261,7 +265,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
 }
 
 /// Sends one batch and records the worker's answers.
-async fn deliver(term: TermContext, batch: AssignmentBatch) -> CompletedDelivery {
+async fn deliver(term: TermContext, tasks: Tasks, batch: AssignmentBatch) -> CompletedDelivery {
     let AssignmentBatch { worker, items, doubtful, .. } = batch;
     let attempts: Vec<Key> = items.iter().map(|item| (item.job.id, item.attempt)).collect();
     let assignments = items.iter().map(assignment).collect();
@@ -270,7 +274,7 @@ async fn deliver(term: TermContext, batch: AssignmentBatch) -> CompletedDelivery
     let answer = term.ask(worker, bytes, ANSWER_LIMIT).await;
     let answered = answer.is_ok();
     match answer {
-        Ok(answer) => take_answer(&term, worker, &attempts, answer).await,
+        Ok(answer) => take_answer(&term, &tasks, worker, &attempts, answer).await,
         Err(error) => {
             debug!(worker = %worker, assignments = attempts.len(), %error, "assignments not delivered, retrying");
             metrics::assignments("unreachable", attempts.len());
@@ -279,15 +283,32 @@ async fn deliver(term: TermContext, batch: AssignmentBatch) -> CompletedDelivery
     CompletedDelivery { worker, keys: attempts, doubtful, answered }
 }
 
-async fn take_answer(term: &TermContext, worker: WorkerId, attempts: &[Key], answer: bytes::Bytes) {
+async fn take_answer(term: &TermContext, tasks: &Tasks, worker: WorkerId, attempts: &[Key], answer: bytes::Bytes) {
     let Some(reply) = wire::decode::<proto::CoordinatorReply>(answer).filter(|r| r.items.len() == attempts.len())
     else {
         return term.context.mesh.penalise(worker, "malformed_reply");
     };
+    let quick = attempts.iter().zip(&reply.items).filter(|(_, item)| item.accepted && item.has_quick_process);
+    let quick: Vec<Key> = quick.map(|(key, _)| *key).collect();
+    if !quick.is_empty() {
+        tasks.spawn_until_stopped("late starts", record_late_starts(term.clone(), worker, quick));
+    }
     let at = term.context.client.log_now();
     let commands = term.context.client.read(|state| outcomes(state, at, worker, attempts, &reply.items));
     if let Err(error) = term.record("dispatch", commands).await {
         debug!(worker = %worker, %error, "answers not recorded, the assignments will be sent again");
+    }
+}
+
+/// Records the starts of those accepted runs that go on after [`START_DELAY`].
+async fn record_late_starts(term: TermContext, worker: WorkerId, mut attempts: Vec<Key>) {
+    tokio::time::sleep(START_DELAY).await;
+    term.context.client.read(|state| {
+        attempts.retain(|(id, attempt)| state.job(*id).and_then(|job| job.run(*attempt)).is_some_and(is_unanswered));
+    });
+    let commands = attempts.into_iter().map(|(job, attempt)| Command::Started { job, attempt, worker }).collect();
+    if let Err(error) = term.record("dispatch", commands).await {
+        debug!(worker = %worker, %error, "starts not recorded, the assignments will be sent again");
     }
 }
 

@@ -148,7 +148,7 @@ impl LeaderTerm {
         let term = TermContext { number, context };
         info!(term = number, "this node is the leader: starting its duties");
         tasks.spawn_until_stopped("market", market::run(term.clone(), inbox, tasks.clone()));
-        tasks.spawn_until_stopped("dispatch", dispatch::run(term.clone()));
+        tasks.spawn_until_stopped("dispatch", dispatch::run(term.clone(), tasks.clone()));
         tasks.spawn_until_stopped("children", children::run(term.clone(), tasks.clone()));
         drive(&tasks, &term, failure_detector::FailureDetector::default());
         drive(&tasks, &term, leases::Leases::default());
