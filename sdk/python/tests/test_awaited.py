@@ -7,6 +7,7 @@ import json
 import os
 import re
 import resource
+import signal
 import time
 import urllib.error
 import urllib.request
@@ -185,6 +186,36 @@ def test_calls_with_different_large_values_do_not_share_the_limits_of_one_job(ci
     texts = [f"{number} " + "text " * 400_000 for number in range(10)]
     with ciro.executor() as pool:
         assert list(pool.map(str.upper, texts, chunksize=10)) == [text.upper() for text in texts]
+
+
+def test_a_chunk_of_calls_with_one_new_large_value_is_one_job(ciro, cli):
+    value, before = os.urandom(700_000), submitted(cli)
+    with ciro.executor() as pool:
+        assert list(pool.map(bytes.__getitem__, [value] * 10, range(10), chunksize=10)) == list(value[:10])
+    assert submitted(cli) - before == 1
+
+
+def test_a_repeated_call_keeps_its_attempt_while_its_worker_is_briefly_offline(devnet, ciro, tmp_path):
+    def wait_if_asked(directory):
+        if directory:
+            (directory / "begun").touch(exist_ok=False)
+            while not (directory / "go").exists():
+                time.sleep(0.01)
+
+    wait, worker = ciro.function(keep_warm=60)(wait_if_asked), devnet.workers()[0]["pid"]
+    for _ in range(3):
+        wait.remote(None)
+    call = wait.submit(tmp_path)
+    until((tmp_path / "begun").exists)
+    # The worker's answer to the assignment must leave before the pause.
+    time.sleep(0.5)
+    os.kill(worker, signal.SIGSTOP)
+    try:
+        until(lambda: "offline" in devnet.administer("--json", "worker", "list"))
+    finally:
+        os.kill(worker, signal.SIGCONT)
+    (tmp_path / "go").touch()
+    assert (call.result(), call.job.info()["attempt"]) == (None, 1)
 
 
 def test_a_node_whose_answer_breaks_is_left(devnet):

@@ -72,7 +72,6 @@ class _Kind(NamedTuple):
 
     function: _Function
     own: OwnModules
-    shared: frozenset[Large]
     # The digests of all large values. Calls with different ones may take long, and return as much.
     large: frozenset[str]
     chunksize: int
@@ -82,6 +81,7 @@ class _Kind(NamedTuple):
 class _Call(NamedTuple):
     future: Future[Any]
     arguments: object
+    shared: frozenset[Large]
 
 
 @dataclasses.dataclass(eq=False)
@@ -149,11 +149,12 @@ class Executor(concurrent.futures.Executor):
                 known = self._function_of(function)
                 arguments, large = known.pickling.freeze_without_large(args, kwargs)
                 own = self._snapshots.of(known.pickling.captured.modules)
-                kind = _Kind(known, own, frozenset(filter(None, large.values())), frozenset(large), chunksize, owner)
+                kind = _Kind(known, own, frozenset(large), chunksize, owner)
             except Exception as error:
                 future.set_exception(error)
                 return future
-            self._waiting.setdefault(kind, collections.deque()).append(_Call(future, arguments))
+            call = _Call(future, arguments, frozenset(filter(None, large.values())))
+            self._waiting.setdefault(kind, collections.deque()).append(call)
             if len(self._running) < self._max_workers:
                 self._wake()
         return future
@@ -327,7 +328,8 @@ class Executor(concurrent.futures.Executor):
             self._running.add(job)
             function, groups = kind.function, [[call.arguments for call in job.calls]]
             work = Work(function.name, function.pickled, function.pickling.captured.copy(), groups, self._options)
-            work = work._replace(large=kind.shared, pool=self._pool, own=kind.own, is_awaited=True)
+            shared = frozenset[Large]().union(*(call.shared for call in job.calls))
+            work = work._replace(large=shared, pool=self._pool, own=kind.own, is_awaited=True)
             run = self._client._loop.start(self._run(work, job))
             run.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, run)))
 
