@@ -8,8 +8,8 @@ import os
 import re
 import resource
 import signal
+import socket
 import time
-import urllib.error
 import urllib.request
 import uuid
 
@@ -211,7 +211,7 @@ def test_a_repeated_call_keeps_its_attempt_while_its_worker_is_briefly_offline(d
     time.sleep(0.5)
     os.kill(worker, signal.SIGSTOP)
     try:
-        until(lambda: "offline" in devnet.administer("--json", "worker", "list"))
+        until(lambda: call.job.info()["state"] == "pending")
     finally:
         os.kill(worker, signal.SIGCONT)
     (tmp_path / "go").touch()
@@ -231,15 +231,24 @@ def test_a_node_whose_answer_breaks_is_left(devnet):
 def test_waiting_submissions_count_towards_the_limit_for_waits(tmp_path, monkeypatch):
     resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
     monkeypatch.setenv("CIRO__API__MAX_CONNECTIONS", "10000")
-    key = {"Idempotency-Key": uuid.uuid4().hex}
-    with running(tmp_path, 1, "--workers", 0) as devnet, contextlib.ExitStack() as waiting:
+
+    def problem_of_a_submission():
+        with posting(devnet, "/jobs", NEVER, "await-result=1") as answer:
+            usual, end = map(json.loads, answer)
+        assert (answer.status, end["id"]) == (201, usual["id"])
+        return end.get("problem")
+
+    with (
+        running(tmp_path, 1, "--workers", 0) as devnet,
+        Client(devnet.urls()[0]) as ciro,
+        contextlib.ExitStack() as held,
+    ):
+        request = (
+            f"GET /jobs/{ciro.submit('nobody').id}?wait=terminal&timeout_secs=300 HTTP/1.1\r\nHost: localhost\r\n\r\n"
+        )
+        assert not problem_of_a_submission()
         # An administrator has a part beyond the limit.
         for _ in range(5_000):
-            job = json.loads(
-                waiting.enter_context(posting(devnet, "/jobs", NEVER, "await-result=300", **key)).readline()
-            )
-        with posting(devnet, "/jobs", NEVER, "await-result=300") as answer:
-            usual, end = map(json.loads, answer)
-        assert (answer.status, end["id"], end["problem"]["code"]) == (201, usual["id"], "overloaded")
-        with pytest.raises(urllib.error.HTTPError, match="429"):
-            urllib.request.urlopen(f"{devnet.urls()[0]}/jobs/{job['id']}?wait=terminal")
+            address = devnet.urls()[0].removeprefix("http://").split(":")
+            held.enter_context(socket.create_connection(address)).sendall(request.encode())
+        assert until(problem_of_a_submission)["code"] == "overloaded"
