@@ -252,3 +252,11 @@ def test_waiting_submissions_count_towards_the_limit_for_waits(tmp_path, monkeyp
             address = devnet.urls()[0].removeprefix("http://").split(":")
             held.enter_context(socket.create_connection(address)).sendall(request.encode())
         assert until(problem_of_a_submission)["code"] == "overloaded"
+
+
+def test_the_large_values_in_the_input_of_one_call_have_less_than_4_mib(ciro, cli, tmp_path):
+    values = [os.urandom(1_500_000) for _ in range(4)]
+    with ciro.executor(tags=[tmp_path.name]) as pool:
+        assert pool.submit(b"".join, values).result() == b"".join(values)
+    (job,) = json.loads(cli("--json", "job", "list", "--state", "completed", "--tag", tmp_path.name).stdout)["jobs"]
+    assert 3_000_000 < job["input"]["size"] < 4 << 20

@@ -12,7 +12,8 @@ import weakref
 from typing import Any
 
 _BYTES_MIN = 256 << 10
-_ALWAYS_SHARED_BYTES = 4 << 20
+# Of one call. The download of an input counts towards the job's timeout.
+_INPUT_BYTES_MAX = 4 << 20
 _SEEN_MAX = 10_000
 
 
@@ -33,13 +34,13 @@ _by_id: "weakref.WeakValueDictionary[int, Large]" = weakref.WeakValueDictionary(
 _seen: dict[str, None] = {}
 
 
-def is_shared(large: Large) -> bool:
-    """Notes that a call has got the value."""
+def is_shared(large: Large, bytes_in_input: int) -> bool:
+    """Notes that a call has got the value. `bytes_in_input` are those of its other large values."""
     was_seen = large.sha256 in _seen
     _seen[large.sha256] = None
     if len(_seen) > _SEEN_MAX:
         del _seen[next(iter(_seen))]
-    return was_seen or len(large.content) >= _ALWAYS_SHARED_BYTES
+    return was_seen or bytes_in_input + len(large.content) >= _INPUT_BYTES_MAX
 
 
 def large_of(value: Any) -> Large | None:

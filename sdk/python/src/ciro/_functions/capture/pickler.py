@@ -43,6 +43,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
     def __init__(self, file: io.BytesIO, captured: Captured, large: OfCall | None = None) -> None:
         super().__init__(file)
         self._captured, self.by_value, self._large = captured, list[object](), large
+        self._bytes_in_input = 0
         # The state of each random generator, by its id.
         self.generators: dict[int, bytes] = {}
         # The first globals of each module that a function has gone with.
@@ -59,8 +60,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         elif self._large is not None and len(self._large) < _LARGE_MAX and (large := large_of(value)):
             refusals.check(value)
             self._captured.modules.add(type(value).__module__)
-            name = (len(self._named), None, large.sha256) if is_shared(large) else None
+            name = (len(self._named), None, large.sha256) if is_shared(large, self._bytes_in_input) else None
             self._large[large.sha256] = large if name else None
+            self._bytes_in_input += 0 if name else len(large.content)
         else:
             return None
         self._named[id(value)] = name, value
