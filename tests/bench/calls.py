@@ -50,7 +50,9 @@ class Build:
             self.devnet("down")
 
     def leader(self) -> str:
-        return next(it["api"] for it in json.loads(self.devnet("status", "--json"))["nodes"] if it["role"] == "leader")
+        return next(
+            str(it["api"]) for it in json.loads(self.devnet("status", "--json"))["nodes"] if it["role"] == "leader"
+        )
 
     def node_ports(self) -> set[int]:
         return {int(path.read_text()) for path in Path(self.env["CIRO_DEVNET_DIR"]).glob("node-*/p2p.port")}
@@ -63,7 +65,7 @@ class Build:
     def job_rates(self) -> Figures:
         def rate(kind: str, jobs: int) -> float:
             bench = ["bench", "e2e", "--json", "--node", self.leader(), "--type", kind, "--jobs", jobs]
-            return json.loads(self.output_of(f"{self.programs}/ciro-coordinator", *bench))["jobs_per_sec"]
+            return float(json.loads(self.output_of(f"{self.programs}/ciro-coordinator", *bench))["throughput_per_sec"])
 
         return {"no-op jobs per second": rate("noop", 20_000), "sha256sum jobs per second": rate("sha256", 3000)}
 
@@ -74,7 +76,7 @@ def round_trips(distance: Distance, build: Build) -> Figures:
 
     def seconds(are_apart: Callable[[int, int], bool]) -> float:
         with distance.of(ROUND_TRIP_SECS, are_apart):
-            return build.client("far_call", leader)
+            return float(build.client("far_call", leader))
 
     near = seconds(lambda *_: False)
     layouts = {"all machines apart": lambda *_: True, "the nodes together": lambda *ports: not nodes.issuperset(ports)}

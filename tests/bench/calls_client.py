@@ -60,7 +60,7 @@ def arrays() -> object:
 
 
 def dask_chain() -> object:
-    graph = functools.reduce(lambda value, _: dask.delayed(numpy.add)(value, 1), range(100), numpy.zeros(9))
+    graph: Any = functools.reduce(lambda value, _: dask.delayed(numpy.add)(value, 1), range(100), numpy.zeros(9))
     with ciro.executor(packages=["dask", "numpy"], **OPTIONS) as pool:
         # The first graph brings the packages to the workers.
         dask.delayed(numpy.add)(1, 1).compute(scheduler=pool)

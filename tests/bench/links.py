@@ -24,7 +24,7 @@ WORKERS = 6
 
 
 class Network:
-    """Worker N has the job types `change-N`, whose output is nearly its input, and `size-N`."""
+    """Worker N has the job types `change_N`, whose output is nearly its input, and `size_N`."""
 
     def __init__(self, programs: Path, directory: Path, on: list[Machine]) -> None:
         self.programs, self.directory = programs, directory
@@ -37,7 +37,9 @@ class Network:
         return self.client.command(self.programs / "ciro-coordinator", *arguments)
 
     def ask(self, *arguments: object) -> str:
-        return subprocess.check_output(self.command(*arguments), env=self.env, text=True).strip()
+        done = subprocess.run(self.command(*arguments), env=self.env, text=True, capture_output=True, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
 
     def launch(self, machine: Machine, program: str, *arguments: object, **env: str) -> None:
         with open(self.directory / f"{machine.address}.log", "wb") as log:
@@ -62,12 +64,14 @@ class Network:
         for number, worker in enumerate(self.workers):
             config = self.directory / f"worker-{number}.toml"
             commands = {"change": ["tail", "-c", "+2"], "size": ["wc", "-c"]}
-            config.write_text("".join(f"[jobs.{name}-{number}]\ncommand = {line}\n" for name, line in commands.items()))
+            config.write_text("".join(f"[jobs.{name}_{number}]\ncommand = {line}\n" for name, line in commands.items()))
             flags = ["--network", "ciro-test", "--config", config, "--data-dir", self.directory / worker.address]
             self.launch(worker, "ciro-worker", *flags, *(f"--coordinator={member}" for member in members))
         until(self.is_ready)
 
     def is_ready(self) -> bool:
+        ended = [process.args for process in self.processes if process.poll() is not None]
+        assert not ended, ended
         listed = subprocess.run(
             self.command("--json", "worker", "list"), env=self.env, capture_output=True, check=False
         )
@@ -118,7 +122,7 @@ def there_and_back(network: Network) -> Figures:
     file = network.new_file(512 << 20)
 
     def run() -> None:
-        network.ask("job", "run", "--type", "change-0", file, "--output", network.directory / "out")
+        network.ask("job", "run", "--type", "change_0", file, "--output", network.directory / "out")
         network.wait_for_copies()
 
     def unit() -> float:
@@ -131,7 +135,7 @@ def there_and_back(network: Network) -> Figures:
 def shared_again(network: Network) -> Figures:
     model = network.new_file(1 << 30, "model")
     time.sleep(62)
-    submit = ["job", "submit", "--type", "size-0", "--share", f"model={model}", "--payload", "x", "--wait"]
+    submit = ["job", "submit", "--type", "size_0", "--share", f"model={model}", "--payload", "x", "--wait"]
     network.ask(*submit)
     network.wait_for_copies()
     with subprocess.Popen(network.command(*submit), env=network.env, stdout=subprocess.DEVNULL) as process:
@@ -148,10 +152,10 @@ def transfers(network: Network) -> Figures:
 
     def stages(first: int, second: int) -> float:
         """The first stage has its input already."""
-        network.ask("job", "run", "--type", f"size-{first}", file)
+        network.ask("job", "run", "--type", f"size_{first}", file)
         begun = time.monotonic()
-        parent = network.ask("job", "submit", "--type", f"change-{first}", file)
-        assert network.ask("job", "run", "--type", f"size-{second}", "--input-of", parent) == "99999999"
+        parent = network.ask("job", "submit", "--type", f"change_{first}", file)
+        assert network.ask("job", "run", "--type", f"size_{second}", "--input-of", parent) == "99999999"
         return time.monotonic() - begun
 
     durable = spent(time.monotonic, lambda: network.ask("file", "put", file))
@@ -175,7 +179,7 @@ def spread(network: Network) -> Figures:
         network.ask("file", "put", file)
         network.wait_for_copies()
         before = [node.sent_bytes() for node in network.nodes]
-        network.ask("job", "wait", *(network.ask("job", "submit", "--type", f"size-{n}", file) for n in range(WORKERS)))
+        network.ask("job", "wait", *(network.ask("job", "submit", "--type", f"size_{n}", file) for n in range(WORKERS)))
         sent = [node.sent_bytes() - earlier for node, earlier in zip(network.nodes, before, strict=True)]
         return max(sent) / sum(sent)
 
