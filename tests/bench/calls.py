@@ -1,7 +1,8 @@
 """Compares what a repeated call costs with several builds, in turns: `calls.py [--only PART] NAME=PROGRAMS:PACKAGE...`.
 
 PROGRAMS is a directory with both programs, and PACKAGE the `sdk/python/src` of the same version. Each build gets three
-nodes and three workers. It needs NumPy and Dask. Run it as root in a new network namespace, with `unshare --net`.
+nodes and three workers. It needs NumPy, Dask and an index of packages. Only `--only distance` measures round
+trips. Run that as root in a new network namespace, with `unshare --net`.
 """
 
 import argparse
@@ -84,24 +85,26 @@ def round_trips(distance: Distance, build: Build) -> Figures:
 
 
 def main() -> None:
-    distance = Distance()
+    distance = functools.cache(Distance)
     parts: dict[str, tuple[Callable[[Build], Figures], int]] = {
         "call": (lambda build: build.client("near_call"), 7),
         "arrays": (lambda build: build.client("arrays"), 1),
         "dask": (lambda build: build.client("dask_chain"), 5),
         "rates": (lambda build: build.job_rates() | build.client("map_rate"), 5),
-        "distance": (functools.partial(round_trips, distance), 1),
+        "distance": (lambda build: round_trips(distance(), build), 1),
     }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", action="append", choices=parts)
     parser.add_argument("builds", nargs="+")
     arguments = parser.parse_args()
+    if "distance" in (arguments.only or []):
+        distance()
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as networks:
         builds = [Build(argument, directory) for argument in arguments.builds]
         for build in builds:
             networks.enter_context(build.running())
         print(*(f"{build.name:>10}" for build in builds), " ratio")
-        for name in arguments.only or parts:
+        for name in arguments.only or [name for name in parts if name != "distance"]:
             in_turns(builds, *parts[name])
 
 

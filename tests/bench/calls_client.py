@@ -50,7 +50,11 @@ def near_call() -> object:
 
 
 def far_call() -> object:
-    return median_secs(warm_call(), 21)
+    """Without packages, since the namespace reaches no index."""
+    salt = time.time_ns()
+    call = ciro.function(keep_warm=10, **OPTIONS)(lambda: salt).remote
+    assert [call() for _ in range(5)] == [salt] * 5
+    return median_secs(call, 21)
 
 
 def arrays() -> object:
