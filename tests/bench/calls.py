@@ -56,7 +56,10 @@ class Build:
         )
 
     def node_ports(self) -> set[int]:
-        return {int(path.read_text()) for path in Path(self.env["CIRO_DEVNET_DIR"]).glob("node-*/p2p.port")}
+        """Also those from which the nodes have dialled."""
+        owners = [f"pid={node['pid']}," for node in json.loads(self.devnet("status", "--json"))["nodes"]]
+        sockets = self.output_of("ss", "-Hanptu").decode().splitlines()
+        return {int(line.split()[4].rpartition(":")[2]) for line in sockets if any(it in line for it in owners)}
 
     def client(self, measure: str, leader: str = "") -> Any:
         return json.loads(
