@@ -38,7 +38,7 @@ use super::market::pauses;
 /// Pause before an assignment is sent again whose answer was not recorded. By then a short job has left its waiting slot.
 const RESEND_AFTER: Duration = Duration::from_millis((BACKLOG_MS * WAIT_FACTOR) as u64);
 
-/// It is over before a silent worker counts as offline, because only a run that has started waits for its worker.
+/// This delay ends before a silent worker counts as offline, because only a started run waits for its worker.
 const START_DELAY: Duration = Duration::from_millis(250);
 
 /// Back-off for a worker that could not be reached: the first pause, doubled each time up to the longest.
