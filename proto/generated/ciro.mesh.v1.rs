@@ -922,6 +922,7 @@ pub struct VerifyCopy {
 pub struct FileReply {
     /// To copy: empty if the file is on disk, else copying, no_room, disk_failed or failed.
     /// To link: copying if the receiver has no copy of its own yet, so that another node is the better source.
+    /// Or sending, if its uplink is in use. Neither keeps it from serving the file.
     /// To verify: intact, repaired, checking, missing or lost.
     /// To save: empty if the checkpoint is stored, else copying, failed (ask another node) or refused.
     #[prost(string, tag = "1")]

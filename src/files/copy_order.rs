@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use ciro_domain::NodeId;
 
 /// All voters are asked at once for a smaller file, whose time is that of round trips and syncs.
-const LARGE_BYTES: u64 = 2 << 20;
+pub(super) const LARGE_BYTES: u64 = 2 << 20;
 
 /// How far a voter may fall behind: this time, and the round trips in which its download gains speed.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -146,6 +146,8 @@ struct Shared {
     saves: checkpoints::Saves,
     downloads: download::Downloads,
     uplink: Mutex<copy_order::Uplink>,
+    /// When this node last sent a part of a file, or told a worker that its uplink is free.
+    sent_at: Mutex<Option<std::time::Instant>>,
     repair: repair::Progress,
     inventory: Mutex<inventory::Inventory>,
     lost_objects: Mutex<BTreeSet<Object>>,
@@ -197,6 +199,7 @@ impl Opened {
             saves: Default::default(),
             downloads: Default::default(),
             uplink: Mutex::new(copy_order::Uplink::new(clock::instant())),
+            sent_at: Mutex::default(),
             repair: Default::default(),
             lost_objects: Default::default(),
             without_room: Default::default(),

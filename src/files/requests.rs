@@ -3,6 +3,8 @@
 //! A worker gets only the files of runs that it holds, and only while their jobs allow it. Below feature level 4,
 //! secrets need a closed cluster.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileReply, FileRequest, VerifyCopy};
@@ -12,14 +14,18 @@ use ciro_domain::check::CheckOf;
 use ciro_domain::feature_level::MARKET;
 use ciro_domain::files::{File, FileKey, FileRef, Kind, Place};
 use ciro_domain::{Digest, JobId, PeerId, State, WorkerId};
-use ciro_mesh::fetch::PART_MAX;
+use ciro_mesh::fetch::{PART_MAX, SENDING};
 use tokio::time::timeout;
 
 use super::copies::{ANSWER_AFTER, COPYING};
+use super::copy_order::LARGE_BYTES;
 use super::{Error, Files};
 
 const GONE: &str = "gone";
 const FAILED: &str = "failed";
+
+/// How long the uplink counts as used after a part was sent. It only makes workers prefer an equally near node.
+const SENDING_FOR: Duration = Duration::from_secs(1);
 
 impl Files {
     /// `None` if the request is malformed.
@@ -51,6 +57,9 @@ impl Files {
             true => self.read_for_member(peer, sha256, range).await,
             false => self.read_for_worker(peer, sha256, range).await,
         };
+        if read.is_ok() {
+            *self.0.sent_at.lock() = Some(clock::instant());
+        }
         Some(match read {
             Ok(data) => FetchReply { data, ..FetchReply::default() },
             Err(code) => FetchReply { code: code.to_owned(), ..FetchReply::default() },
@@ -107,7 +116,7 @@ impl Files {
         self.0.client.load_archived(job).await.map_err(|_| FAILED)?.as_ref().and_then(part).ok_or(GONE)
     }
 
-    /// Has an address at which the worker can download the file from the bucket, or says that this node lacks its copy.
+    /// Has an address at which the worker can download the file from the bucket, or says why another node may be faster.
     async fn answer_link(&self, worker: WorkerId, sha256: Digest) -> FileReply {
         let Ok((size, Location::Stored(_, file))) = self.file_of_run(worker, sha256).await else {
             return FileReply::default();
@@ -119,8 +128,21 @@ impl Files {
             (Place::Members, _) if !self.0.disk.has(FileRef { sha256, size }) => {
                 FileReply { code: COPYING.to_owned(), ..FileReply::default() }
             }
+            (Place::Members, _) if size >= LARGE_BYTES && !self.claim_uplink() => {
+                FileReply { code: SENDING.to_owned(), ..FileReply::default() }
+            }
             _ => FileReply::default(),
         }
+    }
+
+    /// Only one of several workers that ask at once finds the uplink free. Otherwise all would choose this node.
+    fn claim_uplink(&self) -> bool {
+        let (mut sent_at, now) = (self.0.sent_at.lock(), clock::instant());
+        let is_free = sent_at.is_none_or(|at| now >= at + SENDING_FOR);
+        if is_free {
+            *sent_at = Some(now);
+        }
+        is_free
     }
 
     /// The assignment may have reached the worker before this node.

@@ -25,6 +25,9 @@ use super::{Error, Handle, Lane};
 /// Largest part, in bytes.
 pub const PART_MAX: u32 = 256 * 1024;
 
+/// A node's answer to a worker that looks for a source, while it sends other files.
+pub const SENDING: &str = "sending";
+
 /// Parts of one download that are requested or wait for their reader. Together with their size, this limits its memory.
 const PARTS_AHEAD: usize = 16;
 

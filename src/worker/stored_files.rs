@@ -20,7 +20,7 @@ use ciro_blobs::blob_store::{self, BLOCK, BlobStore, BlobWriter, Pin};
 use ciro_domain::Digest;
 use ciro_domain::files::FileRef;
 use ciro_mesh::Lane;
-use ciro_mesh::fetch::{self, Missed, PART_MAX};
+use ciro_mesh::fetch::{self, Missed, PART_MAX, SENDING};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
 use tracing::{debug, info};
@@ -151,14 +151,15 @@ impl StoredFiles {
         keep(self.inputs.cache(), draft, &file.sha256).await.ok()
     }
 
-    /// Asks nodes for a link until one has a link or a copy. Those without either are noted in `choice`.
+    /// Asks nodes for a link until one has a link, or a copy and a free uplink. The others are noted in `choice`.
     async fn link(&self, file: FileRef, choice: &mut Choice) -> Option<reqwest::Url> {
         let link = FileRequest { body: Some(file_request::Body::Link(Bytes::copy_from_slice(&file.sha256.0))) };
         loop {
-            let node = choice.among(&self.connected()).filter(|node| !choice.without_copy.contains(node))?;
+            let node = choice.among(&self.connected()).filter(|node| !choice.has_asked(*node))?;
             let answer = self.coordinators.mesh.request(node, Lane::Files, wire::encode(&link), ANSWER_LIMIT).await;
             match answer.ok().and_then(wire::decode::<FileReply>) {
                 Some(reply) if reply.code.is_empty() => return reply.url.parse().ok(),
+                Some(reply) if reply.code == SENDING => choice.sending.insert(node),
                 _ => choice.without_copy.insert(node),
             };
         }

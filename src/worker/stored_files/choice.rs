@@ -1,5 +1,5 @@
-//! Chooses the node from which a file is downloaded: one that answers and has its own copy, and of the nearest ones any.
-//! Otherwise all workers of a site would use the uplink of the same node.
+//! Chooses the node from which a file is downloaded: one that answers and has its own copy, and of the nearest ones
+//! an idle one, or else any. Otherwise all workers of a site would use the uplink of the same node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,11 +21,17 @@ pub(super) struct Choice {
     lot: [u8; 8],
     /// Nodes that would have to fetch each part from another one.
     pub without_copy: BTreeSet<NodeId>,
+    /// Nodes whose uplink is in use.
+    pub sending: BTreeSet<NodeId>,
 }
 
 impl Choice {
     pub fn new(lot: u64) -> Self {
-        Self { lot: lot.to_be_bytes(), without_copy: BTreeSet::new() }
+        Self { lot: lot.to_be_bytes(), without_copy: BTreeSet::new(), sending: BTreeSet::new() }
+    }
+
+    pub fn has_asked(&self, node: NodeId) -> bool {
+        self.without_copy.contains(&node) || self.sending.contains(&node)
     }
 
     pub fn among(&self, nodes: &[Node]) -> Option<NodeId> {
@@ -33,11 +39,8 @@ impl Choice {
         let best = nodes.iter().min_by_key(|node| (drawbacks(node), node.round_trip))?;
         let is_as_good =
             |node: &&Node| drawbacks(node) == drawbacks(best) && node.round_trip <= best.round_trip * 5 / 4 + NOISE;
-        nodes
-            .iter()
-            .filter(is_as_good)
-            .map(|node| node.id)
-            .min_by_key(|id| Digest::of(&[&self.lot[..], &id.0].concat()))
+        let rank = |id: &NodeId| (self.sending.contains(id), Digest::of(&[&self.lot[..], &id.0].concat()));
+        nodes.iter().filter(is_as_good).map(|node| node.id).min_by_key(rank)
     }
 }
 
@@ -48,22 +51,29 @@ mod tests {
     use super::*;
 
     /// The nodes that get at least a fifth of 300 files.
-    fn chosen(round_trips_ms: [u64; 3], silent: u8, without_copy: &[u8]) -> Vec<u8> {
+    fn chosen(round_trips_ms: [u64; 3], silent: u8, without_copy: &[u8], sending: &[u8]) -> Vec<u8> {
         let node = |(n, ms)| Node { id: PeerId([n; 32]), answers: n != silent, round_trip: Duration::from_millis(ms) };
         let nodes: Vec<Node> = (1..).zip(round_trips_ms).map(node).collect();
-        let without_copy: BTreeSet<_> = without_copy.iter().map(|n| PeerId([*n; 32])).collect();
-        let choose =
-            |lot| Choice { without_copy: without_copy.clone(), ..Choice::new(lot) }.among(&nodes).unwrap().0[0];
+        let ids = |numbers: &[u8]| numbers.iter().map(|n| PeerId([*n; 32])).collect();
+        let choice = |lot| Choice { without_copy: ids(without_copy), sending: ids(sending), ..Choice::new(lot) };
+        let choose = |lot| choice(lot).among(&nodes).unwrap().0[0];
         let all: Vec<u8> = (0..300).map(choose).collect();
         (1..=3).filter(|n| all.iter().filter(|it| *it == n).count() >= 60).collect()
     }
 
     #[test]
     fn files_are_spread_over_the_equally_near_nodes_that_answer_and_have_a_copy() {
-        assert_eq!(chosen([0, 1, 4], 0, &[]), [1, 2, 3]);
-        assert_eq!(chosen([100, 300, 120], 0, &[]), [1, 3]);
-        assert_eq!(chosen([1, 20, 21], 0, &[]), [1]);
-        assert_eq!(chosen([1, 20, 21], 0, &[1]), [2, 3]);
-        assert_eq!(chosen([1, 1, 1], 3, &[1, 2]), [1, 2]);
+        assert_eq!(chosen([0, 1, 4], 0, &[], &[]), [1, 2, 3]);
+        assert_eq!(chosen([100, 300, 120], 0, &[], &[]), [1, 3]);
+        assert_eq!(chosen([1, 20, 21], 0, &[], &[]), [1]);
+        assert_eq!(chosen([1, 20, 21], 0, &[1], &[]), [2, 3]);
+        assert_eq!(chosen([1, 1, 1], 3, &[1, 2], &[]), [1, 2]);
+    }
+
+    #[test]
+    fn a_node_that_sends_is_passed_over_only_for_one_that_is_as_good() {
+        assert_eq!(chosen([1, 1, 1], 0, &[3], &[1]), [2]);
+        assert_eq!(chosen([1, 1, 1], 0, &[3], &[1, 2]), [1, 2]);
+        assert_eq!(chosen([1, 20, 21], 0, &[], &[1]), [1]);
     }
 }
