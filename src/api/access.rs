@@ -31,6 +31,7 @@ pub use connection::Connection;
 pub use need::{Need, Scope};
 pub use payer::Payer;
 pub use prepaid::Prepaid;
+pub use routes::fields::{name, within};
 pub use routes::routes;
 pub use transport::PlainHttp;
 

@@ -43,6 +43,7 @@ mod member_body;
 mod member_views;
 mod members;
 mod metrics;
+mod money;
 mod network;
 mod newcomers;
 mod openapi;
@@ -316,6 +317,7 @@ fn routes(limits: &Limits) -> Vec<route::Route> {
         members::routes(),
         backup::routes(),
         access::routes(),
+        money::routes(),
         events::routes(),
         openapi::routes(),
         ui::routes(),

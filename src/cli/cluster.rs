@@ -1,11 +1,21 @@
 //! `cluster …`, `network …`, `status`, `health`: commands about the nodes.
 
+pub(crate) mod backup;
+pub(crate) mod backup_file;
+pub(crate) mod members;
+pub(crate) mod restore;
+pub(crate) mod restore_files;
+pub(crate) mod series;
+pub(crate) mod status;
+pub(crate) mod worker;
+
 use serde_json::{Value, json};
 
-use super::client::{Call, Client};
 use super::error::{Failure, Kind};
-use super::pages::pages;
-use super::{Remote, backup, idle, members, output, restore, status};
+use super::{Remote, idle};
+use crate::connection::client::{Call, Client};
+use crate::connection::pages::pages;
+use crate::terminal::output;
 
 const PEERS: &[(&str, &str)] = &[
     ("id", "id"),
@@ -82,7 +92,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
     match command {
         Command::Status => views(&client, remote).await,
-        Command::Address => super::moving::show_address(&client, remote).await,
+        Command::Address => crate::connection::moving::show_address(&client, remote).await,
         Command::Elections => {
             let answer = client.call(&Call::get("/cluster/elections")).await?.body;
             let elections = answer["elections"].as_array().map_or(&[][..], Vec::as_slice);
@@ -99,7 +109,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Recover(args) => restore::recover(args, remote).await,
         Command::TransferLeadership { to } => {
             let body = match to {
-                Some(to) => json!({ "to": super::names::member(&client, &to).await? }),
+                Some(to) => json!({ "to": crate::connection::names::member(&client, &to).await? }),
                 None => json!({}),
             };
             let answer = client.call(&Call::post("/cluster/transfer-leadership").body(body)).await?;
@@ -154,7 +164,7 @@ pub async fn status(remote: &Remote) -> Result<(), Failure> {
 pub async fn health(remote: &Remote) -> Result<(), Failure> {
     let answer = remote.client()?.call(&Call::get("/health").any_status()).await?;
     if remote.is_for_a_person() && answer.body["components"].is_object() {
-        super::views::health(&answer.body)?;
+        crate::terminal::views::health(&answer.body)?;
     } else {
         show(&answer.body, remote)?;
     }

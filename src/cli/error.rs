@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use super::terminal_text::{indented, is_unsafe};
+use crate::terminal::terminal_text::{indented, is_unsafe};
 
 /// Exit codes. They are documented in `--help`; their meaning never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl Failure {
         let mut hint = text("hint");
         let arguments = std::env::args_os().filter_map(|argument| argument.into_string().ok());
         if let Some(field) = text("field")
-            && let Some(flag) = super::flags::of_field(&field, arguments)
+            && let Some(flag) = crate::terminal::flags::of_field(&field, arguments)
         {
             message = message
                 .strip_prefix(&field)

@@ -1,11 +1,18 @@
 //! What the commands about external systems, such as `kafka` and `blockchain`, have in common.
 
+pub(crate) mod chain;
+#[cfg(feature = "kafka")]
+pub(crate) mod dev_broker;
+pub(crate) mod history;
+pub(crate) mod kafka;
+
 use ciro_domain::plural::counted;
 use serde_json::{Value, json};
 
-use super::client::{Call, Client};
+use super::Remote;
 use super::error::Failure;
-use super::{Remote, output};
+use crate::connection::client::{Call, Client};
+use crate::terminal::output;
 
 /// Adds the query parameters that have a value.
 pub(super) fn with_query<T: ToString>(call: Call, parameters: &[(&str, &Option<T>)]) -> Call {

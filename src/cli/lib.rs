@@ -1,114 +1,29 @@
 //! The command line: it runs a node, and controls a cluster.
 //!
-//! There is one file for each group of commands. Arguments are parsed by clap. All requests to a cluster go through
-//! [`client::Client`], and all output through [`output`]. Answers are printed on standard output, everything else on
+//! There is one folder for each topic. Arguments are parsed by clap. All requests to a cluster go through
+//! [`Client`], and all output through [`output`]. Answers are printed on standard output, everything else on
 //! standard error. The exit code tells the result ([`error::Kind`]).
 
-mod access;
-mod admission;
-mod advice;
-mod amounts;
-mod audit;
-mod awaited_end;
-mod award;
-mod backup;
-mod backup_file;
-mod balance;
-mod batch;
-mod bill;
-mod bill_by_worker;
-mod booked_amount;
-mod books;
-mod call;
-mod chain;
-mod checkpoint_warnings;
-mod client;
 mod cluster;
-mod cluster_addresses;
-mod cost;
-mod coverage;
-mod credential;
-mod currency;
-#[cfg(feature = "kafka")]
-mod dev_broker;
-mod download;
+mod connection;
 mod error;
-mod explain;
 mod external;
-mod files;
-mod flags;
-mod groups;
-mod history;
-mod ignore;
-mod moving;
-mod names;
-mod screen;
-mod views;
-
-mod input_uri;
-mod invite;
-mod job;
-mod job_filters;
-mod job_list;
-mod kafka;
-mod known_digests;
-mod known_members;
-mod labels;
-mod local;
-mod login;
-mod login_file;
-mod logs;
+mod jobs;
 #[cfg(test)]
 #[cfg(feature = "chain")]
 #[cfg(feature = "kafka")]
 #[path = "tests/manual.rs"]
 mod manual;
-mod members;
-mod node_config;
-mod node_url;
-mod outcome;
-mod output;
-mod output_dir;
-mod pages;
-mod pasted;
-mod receipt;
-mod rerun;
-mod restore;
-mod restore_files;
-mod run;
-mod runtime;
-mod saved;
-mod series;
-mod server_setup;
-mod service_manager;
-mod setup;
+mod money;
+mod node;
+mod rights;
 pub mod shell;
-mod start;
-mod status;
-mod stored;
-mod submission_log;
 mod submit;
-mod suggested;
-mod terminal_text;
-mod timeout_risk;
-mod tls;
-mod token;
-mod tree;
-
-mod trust;
-mod typed;
-mod unfinished;
-mod uninvite;
-mod upload;
-mod verify;
-mod wait;
-mod wasm;
-mod watch;
-mod worker;
-pub mod worker_program;
-
+mod terminal;
 #[cfg(test)]
 mod tests;
+mod uploads;
+pub mod worker_program;
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -117,11 +32,20 @@ use std::time::Duration;
 use clap::{Arg, Args, Parser, Subcommand};
 
 use ciro_bench as bench;
-use client::Client;
-use credential::Credential;
+use cluster::{series, worker};
+use connection::client::Client;
+use connection::credential::Credential;
+use connection::login_file::Login;
+use connection::{credential, local, login, moving, pasted, tls};
 use error::{Failure, Kind};
-use login_file::Login;
+use external::{chain, history, kafka};
+use jobs::{job, receipt};
+use money::{balance, books};
+use node::{offline, server_setup, start};
+use rights::{access, audit, invite, token, uninvite};
 use serde_json::Value;
+use terminal::{output, screen, typed};
+use uploads::stored;
 
 const CODES: &str = "\
 Exit codes:
@@ -274,10 +198,10 @@ enum Command {
     Start(start::Args),
     /// Write a complete, commented configuration file
     #[command(args(idle(&["node", "patience", "json"])))]
-    GenerateConfig(setup::GenerateArgs),
+    GenerateConfig(offline::GenerateArgs),
     /// Print this node's peer id; creates its key if there is none
     #[command(args(idle(&["node", "patience"])))]
-    Identity(setup::IdentityArgs),
+    Identity(offline::IdentityArgs),
     /// Submit, follow and cancel jobs
     #[command(subcommand)]
     Job(job::Command),
@@ -346,7 +270,7 @@ enum Command {
     /// For development: run a Kafka broker without storage until SIGTERM or SIGINT
     #[cfg(feature = "kafka")]
     #[command(args(idle(&["node", "patience", "json"])))]
-    DevBroker(dev_broker::Args),
+    DevBroker(external::dev_broker::Args),
     /// Write shell completions to standard output
     #[command(args(idle(&["node", "patience", "json"])))]
     Completions {
@@ -407,8 +331,8 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Invite(args) => block_on(invite::invite(&args, &remote)),
         Command::Uninvite(args) => block_on(uninvite::run(&args, &remote)),
         Command::Start(args) => start::run(args),
-        Command::GenerateConfig(args) => setup::generate(&args),
-        Command::Identity(args) => setup::identity(&args, remote.json),
+        Command::GenerateConfig(args) => offline::generate(&args),
+        Command::Identity(args) => offline::identity(&args, remote.json),
         Command::Job(command) => block_on(job::run(command, &remote)),
         Command::File(command) => block_on(stored::run(command, &remote)),
         Command::Worker(command) => block_on(worker::run(command, &remote)),
@@ -431,9 +355,9 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Health => block_on(cluster::health(&remote)),
         Command::Bench(args) => measure(args, &remote),
         #[cfg(feature = "kafka")]
-        Command::DevBroker(args) => dev_broker::run(args),
-        Command::Completions { shell } => setup::completions(shell),
-        Command::Man { directory } => setup::man(&directory),
+        Command::DevBroker(args) => external::dev_broker::run(args),
+        Command::Completions { shell } => offline::completions(shell),
+        Command::Man { directory } => offline::man(&directory),
     }
 }
 

@@ -54,15 +54,16 @@ use self::invocation::{Line, Options};
 use self::report::Report;
 use self::request::{Request, Surroundings};
 use self::rights::Terms;
-use super::client::{Client, fresh, job_path};
-use super::download::Wanted;
 use super::error::{Failure, cannot};
-use super::logs::{Log, Style};
-use super::output::{self, say};
 use super::submit::{self, Prepared, Script};
-use super::terminal_text::TerminalFilter;
-use super::upload::{self, Content};
-use super::{groups, screen, wait};
+use crate::connection::client::{Client, fresh, job_path};
+use crate::jobs::download::Wanted;
+use crate::jobs::logs::{Log, Style};
+use crate::jobs::{groups, wait};
+use crate::terminal::output::{self, say};
+use crate::terminal::screen;
+use crate::terminal::terminal_text::TerminalFilter;
+use crate::uploads::upload::{self, Content};
 
 /// As for `docker run` and `timeout`.
 const FAILED: u8 = 125;

@@ -3,13 +3,21 @@
 
 mod container;
 mod extras;
+pub(crate) mod files;
 pub(super) mod help;
+pub(crate) mod input_uri;
+pub(crate) mod labels;
+pub(crate) mod outcome;
 mod parents;
 mod resume;
 mod script;
 mod sender;
+pub(crate) mod submission_log;
+pub(crate) mod timeout_risk;
 mod trust;
+pub(crate) mod unfinished;
 mod update;
+pub(crate) mod wasm;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,18 +28,20 @@ use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 use serde_json::{Map, Value, json};
 
+use self::files::Source;
+use self::outcome::Outcome;
 use self::sender::{Item, Sender};
-use super::awaited_end::AwaitedEnd;
-use super::client::Client;
+use self::submission_log::SubmissionLog;
+use self::unfinished::Unfinished;
+use super::Remote;
 use super::error::Failure;
-use super::files::{self, Source};
-use super::outcome::{self, Outcome};
-use super::output::say;
-use super::submission_log::{self, SubmissionLog};
-use super::suggested::Suggested;
-use super::unfinished::Unfinished;
-use super::upload::Content;
-use super::{Remote, input_uri, labels, output, wait, wasm};
+use crate::connection::client::Client;
+use crate::jobs::awaited_end::AwaitedEnd;
+use crate::jobs::wait;
+use crate::terminal::output;
+use crate::terminal::output::say;
+use crate::terminal::suggested::Suggested;
+use crate::uploads::upload::Content;
 
 pub(super) use container::mebibytes;
 pub(super) use script::{Prepared, Script, prepare_script, script_spec};
@@ -59,7 +69,7 @@ pub struct Args {
     #[arg(long, short)]
     wait: bool,
     /// Maximum time to wait, such as 90s or 2h; exit code 6 after that
-    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds, default_value_t = 300)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds, default_value_t = 300)]
     wait_timeout: u64,
 }
 
@@ -101,7 +111,7 @@ pub struct JobArgs {
     max_price: Option<String>,
     /// Wait for busy workers rather than pay more than N times the going price. By default 10, or 1.5 with the
     /// policy of lowest cost
-    #[arg(long, value_name = "N|none", value_parser = crate::typed::price_factor)]
+    #[arg(long, value_name = "N|none", value_parser = crate::terminal::typed::price_factor)]
     max_price_factor: Option<f64>,
     /// Pay for the time that the job uses, also if it is cancelled or fails. By default only a completed job pays, and
     /// some workers charge their hourly prices for the whole timeout. A timeout ends such a job, as does an error of its
@@ -109,13 +119,13 @@ pub struct JobArgs {
     #[arg(long)]
     metered: bool,
     /// The job fails if it is not complete by then: RFC 3339, or a duration from now such as 2h
-    #[arg(long, value_name = "TIME", value_parser = crate::typed::time_ahead)]
+    #[arg(long, value_name = "TIME", value_parser = crate::terminal::typed::time_ahead)]
     deadline: Option<String>,
     /// Maximum duration of one attempt, such as 90s or 2h
-    #[arg(long = "timeout", alias = "timeout-secs", value_name = "DURATION", value_parser = crate::typed::seconds)]
+    #[arg(long = "timeout", alias = "timeout-secs", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     timeout_secs: Option<u64>,
     /// How long a run waits for its worker if that goes offline. By default this grows with the run's age
-    #[arg(long = "disconnect-grace", alias = "disconnect-grace-secs", value_name = "DURATION", value_parser = crate::typed::seconds)]
+    #[arg(long = "disconnect-grace", alias = "disconnect-grace-secs", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     disconnect_grace_secs: Option<u64>,
     /// Number of attempts before the job fails. With --metered or --save-every, a timeout ends it at once, as does an
     /// error of its program after the first 30 s
@@ -299,7 +309,7 @@ impl JobArgs {
 
     /// Adds what needs the cluster or this machine's files. Returns the files that are still to be uploaded.
     async fn resolve(&self, spec: &mut Map<String, Value>, client: &Client) -> Result<Vec<Content>, Failure> {
-        super::currency::resolve(spec, client).await?;
+        crate::money::currency::resolve(spec, client).await?;
         trust::resolve_workers(spec, client).await?;
         let mut attachments = self.parents.add_to(spec, client).await?;
         attachments.extend(self.extras.attach(spec, client).await?);

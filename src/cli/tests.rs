@@ -10,9 +10,12 @@ use clap::{CommandFactory, Parser};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::client::{Call, Client, segment};
-use super::pages::pages;
-use super::{Cli, Command, Remote, block_on, job, kafka, members, submit};
+use super::{Cli, Command, Remote, block_on, submit};
+use crate::cluster::members;
+use crate::connection::client::{Call, Client, segment};
+use crate::connection::pages::pages;
+use crate::external::kafka;
+use crate::jobs::job;
 
 mod access;
 
@@ -159,7 +162,7 @@ fn no_example_is_wider_than_a_terminal() {
         command.get_subcommands().for_each(check);
     }
     check(&Cli::command());
-    check(&ciro_worker::args::Args::command());
+    check(&ciro_worker::config::args::Args::command());
 }
 
 #[test]
@@ -240,9 +243,9 @@ fn the_time_limit_is_shared_by_all_jobs() {
     let client = client(&[&server.url], 1_000);
     let started = ciro_base::clock::instant();
     block_on(async {
-        let limit = super::wait::Limit::new(Duration::from_secs(1));
+        let limit = crate::jobs::wait::Limit::new(Duration::from_secs(1));
         let jobs = (0..200).map(|number| (format!("j{number}"), None)).collect();
-        let ended = super::wait::wait_for(&client, jobs, limit).await;
+        let ended = crate::jobs::wait::wait_for(&client, jobs, limit).await;
         assert!(ended.iter().all(|ended| ended.as_ref().is_err_and(|failure| failure.code() == 6)));
         Ok(())
     })

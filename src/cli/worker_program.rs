@@ -21,10 +21,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
 use ciro_base::{operator_files, telemetry};
-use ciro_worker::args::{Args, Command};
+use ciro_worker::config::args::{Args, Command};
 use ciro_worker::config::{EXAMPLE, File, Layered, LogFormat};
 use ciro_worker::simulate::{self, SimulationConfig};
-use ciro_worker::{self as worker, Settings};
+use ciro_worker::{self as worker, Settings, programs};
 use clap::{CommandFactory, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::client_code::refuse_login as refuse_login_beside_client_code;
 pub(crate) use self::moving::move_all as move_workers;
 use super::error::Failure;
-use super::setup::{completion_script, write_manual};
+use crate::node::offline::{completion_script, write_manual};
 
 const FAILED: u8 = 1;
 const WRONG_USAGE: u8 = 2;
@@ -43,7 +43,7 @@ const SECOND_SIGNAL: u8 = 130;
 const FILES: u64 = 16_384;
 
 pub fn main() -> ExitCode {
-    let args = Args::try_parse().unwrap_or_else(|error| super::pasted::without_invitation(error).exit());
+    let args = Args::try_parse().unwrap_or_else(|error| crate::connection::pasted::without_invitation(error).exit());
     let done = match &args.command {
         Some(Command::Join(join)) => Ok(exit_code(join::run(&args, join))),
         Some(Command::Setup(answers)) => Ok(exit_code(setup::run(&args, answers))),
@@ -65,7 +65,7 @@ pub fn main() -> ExitCode {
             .map(|()| ExitCode::SUCCESS),
         Some(Command::RunWasm(args)) => return run_wasm(args),
         Some(Command::RunLimited(args)) => {
-            let (code, reason) = worker::rlimits::become_command(args);
+            let (code, reason) = programs::rlimits::become_command(args);
             // If standard error is closed, the message is lost.
             let _ = writeln!(std::io::stderr(), "{reason}");
             return code;
@@ -77,15 +77,15 @@ pub fn main() -> ExitCode {
 }
 
 /// Runs a client's WebAssembly module. This process has no other task.
-fn run_wasm(args: &worker::wasm::Args) -> ExitCode {
+fn run_wasm(args: &programs::wasm::Args) -> ExitCode {
     telemetry::abort_on_panic(|| false);
-    worker::wasm::child(args)
+    programs::wasm::child(args)
 }
 
 fn exit_code(done: Result<(), Failure>) -> ExitCode {
     match done {
         Err(failure) if !failure.silent => {
-            super::output::say(&failure.to_string());
+            crate::terminal::output::say(&failure.to_string());
             ExitCode::from(failure.code())
         }
         _ => ExitCode::SUCCESS,
@@ -99,7 +99,7 @@ fn complain(error: &anyhow::Error, code: u8) -> ExitCode {
 }
 
 fn start(args: &Args) -> anyhow::Result<ExitCode> {
-    if let Some(code) = worker::init::run_below().context("run the worker below process 1")? {
+    if let Some(code) = programs::init::run_below().context("run the worker below process 1")? {
         return Ok(code);
     }
     let layered = match Layered::read(args.config.as_deref(), operator_files::variables(), args.flags()) {
@@ -135,7 +135,7 @@ fn start(args: &Args) -> anyhow::Result<ExitCode> {
     // A worker that has lost one of its tasks would accept jobs and not finish them.
     telemetry::abort_on_panic(|| false);
     telemetry::raise_file_limit(FILES);
-    let runtime = crate::runtime::for_service().context("start runtime")?;
+    let runtime = crate::node::runtime::for_service().context("start runtime")?;
     let code = runtime.block_on(run(settings, SimulationConfig::of(&args.simulate)));
     runtime.shutdown_background();
     code
@@ -147,7 +147,7 @@ async fn run(settings: Settings, plan: Option<SimulationConfig>) -> anyhow::Resu
     let mut terminate = signal(SignalKind::terminate()).context("watch SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("watch SIGINT")?;
     let stop = CancellationToken::new();
-    let mut hangup = worker::init::watch_hangup().context("watch SIGHUP")?;
+    let mut hangup = programs::init::watch_hangup().context("watch SIGHUP")?;
     let signals = async {
         tokio::select! {
             _ = terminate.recv() => {}

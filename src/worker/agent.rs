@@ -27,25 +27,25 @@ use tracing::{debug, info, warn};
 
 use self::coordinator_gossip::CoordinatorGossip;
 use super::Settings;
-use super::attempt::{AttemptRunner, Done};
-use super::bid_hook::BidHook;
-use super::coordinators::Coordinators;
-use super::failure_pause::FailurePauses;
-use super::gpu::Gpus;
-use super::heartbeat::{HeartbeatTimer, Status};
 use super::machine::Gauge;
-use super::monitor::Monitor;
-use super::output_server::OutputServer;
-use super::own_faults::OwnFaults;
-use super::registrar::{Registration, register};
-use super::resource_pool::ResourcePool;
-use super::run_times::RunTimes;
-use super::running_attempts::{Cause, Key, RunningAttempts};
-use super::slots::LastOffer;
-use super::unpaid::UnpaidTime;
-use crate::disk::Disk;
-use crate::disk_room::DiskRoom;
-use crate::heartbeat_sender::HeartbeatSender;
+use crate::attempts::attempt::{AttemptRunner, Done};
+use crate::attempts::failure_pause::FailurePauses;
+use crate::attempts::own_faults::OwnFaults;
+use crate::attempts::running_attempts::{Cause, Key, RunningAttempts};
+use crate::attempts::slots::LastOffer;
+use crate::bids::bid_hook::BidHook;
+use crate::bids::run_times::RunTimes;
+use crate::bids::unpaid::UnpaidTime;
+use crate::cluster::coordinators::Coordinators;
+use crate::cluster::heartbeat::{HeartbeatTimer, Status};
+use crate::cluster::heartbeat_sender::HeartbeatSender;
+use crate::cluster::output_server::OutputServer;
+use crate::cluster::registrar::{Registration, register};
+use crate::files::disk::Disk;
+use crate::files::disk_room::DiskRoom;
+use crate::machine::gpu::Gpus;
+use crate::machine::resource_pool::ResourcePool;
+use crate::owner::monitor::Monitor;
 
 /// Time to deliver reports and unregister, after the remaining jobs were killed. Reports that take longer stay in the
 /// outbox until the next start.

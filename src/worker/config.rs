@@ -4,6 +4,8 @@
 //! layer is a table of the same shape, so unknown keys are refused in each of them, and errors name the layer that set
 //! the key.
 
+pub mod args;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

@@ -62,8 +62,8 @@ use ciro_domain::Digest;
 use tokio::sync::oneshot;
 
 use self::output::Sink;
-use super::job_logs::AttemptLog;
-use super::running_attempts::{Cause, Key};
+use crate::attempts::running_attempts::{Cause, Key};
+use crate::files::job_logs::AttemptLog;
 use ciro_blobs::blob_store::Pin;
 use ciro_domain::files::{self, FileRef};
 
@@ -93,7 +93,7 @@ impl Attempt {
 
     /// Adds a line of the worker to the job's log.
     pub(crate) fn tell(&self, message: &str) {
-        self.log.append(crate::job_logs::Stream::Stderr, format!("ciro-worker: {message}\n").as_bytes());
+        self.log.append(crate::files::job_logs::Stream::Stderr, format!("ciro-worker: {message}\n").as_bytes());
     }
 }
 
@@ -312,7 +312,7 @@ impl Executor {
     }
 
     /// Starts to probe the container engine and the servers of job types.
-    pub fn watch_readiness(&self, tasks: &Tasks, gpus: &tokio::sync::watch::Receiver<crate::gpu::Gpus>) {
+    pub fn watch_readiness(&self, tasks: &Tasks, gpus: &tokio::sync::watch::Receiver<crate::machine::gpu::Gpus>) {
         if let Some(container) = self.any_container_type() {
             tasks.spawn_until_stopped("container engine", Arc::clone(&container.engine).watch(gpus.clone()));
         }

@@ -1,13 +1,17 @@
 //! Resources of this machine and their usage. In a container, those that the container may use.
 
+pub(crate) mod awake;
+pub(crate) mod cgroup;
+pub mod gpu;
+pub mod resource_pool;
+pub mod share;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
 use parking_lot::{Mutex, MutexGuard};
-
-use super::cgroup;
 
 /// Cores this process may use.
 pub(super) fn cores() -> u32 {

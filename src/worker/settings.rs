@@ -11,6 +11,7 @@ mod servers;
 mod terms;
 #[cfg(test)]
 mod tests;
+pub mod transfer_settings;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,16 +30,18 @@ use ciro_mesh::Host;
 
 use self::client_inputs::{client_code, extensions};
 pub use self::commands::PATH as COMMAND_PATH;
-use super::bid_hook::Rule;
-use super::bidder::JobTypeTerms;
+use self::transfer_settings::{TransferSettings, USUAL_MAX};
 use super::config::{self, Builtin, Layered, LogFormat, range};
 use super::executor::{Action, JobTypeConfig, Sandbox};
-use super::gpu::Gpus;
-use super::price_list::PriceList;
-use super::pricing::Rates;
-use super::transfer_settings::{TransferSettings, USUAL_MAX};
-use super::wasm::module_cache::ModuleCache;
-use super::{gpu, machine, wasm};
+use super::machine;
+use crate::bids::bid_hook::Rule;
+use crate::bids::bidder::JobTypeTerms;
+use crate::bids::price_list::PriceList;
+use crate::bids::pricing::Rates;
+use crate::machine::gpu;
+use crate::machine::gpu::Gpus;
+use crate::programs::wasm;
+use crate::programs::wasm::module_cache::ModuleCache;
 
 /// Interval of checking leases and heartbeats.
 const TICK: Duration = Duration::from_millis(50);
@@ -86,7 +89,7 @@ pub struct Settings {
     pub shortfalls: Vec<String>,
     /// The source of these settings, and the command line with which it can be read again.
     pub file: std::sync::Arc<config::File>,
-    pub args: Option<Box<crate::args::Args>>,
+    pub args: Option<Box<crate::config::args::Args>>,
 }
 
 impl Settings {

@@ -22,16 +22,16 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use super::args;
-use super::coordinators::Coordinators;
 use super::executor::{Action, Workspace};
 use super::machine::Gauge;
-use super::monitor::Monitor;
-use super::outbox::Outbox;
-use super::running_attempts::RunningAttempts;
 use super::start::{Resources, lock, mesh_options, with_network, work_directory};
-use super::stores::{Stores, open_stores};
 use super::{Error, Settings};
+use crate::attempts::running_attempts::RunningAttempts;
+use crate::cluster::coordinators::Coordinators;
+use crate::cluster::outbox::Outbox;
+use crate::config::args;
+use crate::files::stores::{Stores, open_stores};
+use crate::owner::monitor::Monitor;
 
 pub use args::Dishonest;
 

@@ -18,26 +18,28 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::agent::{Agent, AgentInputs, Parts};
-use super::attempt::{AttemptRunner, interrupted};
-use super::coordinator_client::CoordinatorClient;
-use super::coordinators::Coordinators;
 use super::executor::{self, Action, Executor, Workspace};
 use super::machine::Gauge;
-use super::monitor::Monitor;
-use super::moving::{self, Destination, LEARNED_FILE};
-use super::outbox::Outbox;
-use super::output_server::OutputServer;
-use super::registrar::{Registrar, Registration, register};
-use super::reporter::Reporter;
-use super::running_attempts::{Key, RunningAttempts};
-use super::share::Share;
-use super::slots::Slots;
-use super::stored_files::StoredFiles;
-use super::{Error, Settings, cgroup, control, gpu};
-use crate::checkpoints::Checkpoints;
-use crate::disk::{self, Cleaner};
-use crate::heartbeat_sender::HeartbeatSender;
-use crate::stores::{Stores, open_stores};
+use super::{Error, Settings};
+use crate::attempts::attempt::{AttemptRunner, interrupted};
+use crate::attempts::running_attempts::{Key, RunningAttempts};
+use crate::attempts::slots::Slots;
+use crate::cluster::coordinator_client::CoordinatorClient;
+use crate::cluster::coordinators::Coordinators;
+use crate::cluster::heartbeat_sender::HeartbeatSender;
+use crate::cluster::moving::{self, Destination, LEARNED_FILE};
+use crate::cluster::outbox::Outbox;
+use crate::cluster::output_server::OutputServer;
+use crate::cluster::registrar::{Registrar, Registration, register};
+use crate::cluster::reporter::Reporter;
+use crate::files::checkpoints::Checkpoints;
+use crate::files::disk::{self, Cleaner};
+use crate::files::stored_files::StoredFiles;
+use crate::files::stores::{Stores, open_stores};
+use crate::machine::share::Share;
+use crate::machine::{cgroup, gpu};
+use crate::owner::control;
+use crate::owner::monitor::Monitor;
 
 /// Ended attempts that the agent has not handled yet. When the queue is full, attempts wait.
 const DONE_MAX: usize = 1_024;
@@ -98,7 +100,7 @@ pub async fn run(settings: Settings, stop: CancellationToken) -> Result<(), Erro
         }
     }
     if settings.owner.keeps_awake {
-        control.spawn_until_stopped("awake", crate::awake::while_jobs_run(monitor.clone()));
+        control.spawn_until_stopped("awake", crate::machine::awake::while_jobs_run(monitor.clone()));
     }
     // A service manager must not wait for the cluster, which may be started later.
     telemetry::notify_ready();

@@ -18,13 +18,13 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use self::coordinator::{Coordinator, Heard, Temper, attempt, failure_code, output_of};
-use super::bidder::JobTypeTerms;
 use super::config::LogFormat;
 use super::executor::{Action, JobTypeConfig, Program};
-use super::inputs::Policy;
 use super::simulate::{self, Dishonest, SimulationConfig};
-use super::transfer_settings::TransferSettings;
 use super::{Error, Settings, run};
+use crate::bids::bidder::JobTypeTerms;
+use crate::files::inputs::Policy;
+use crate::settings::transfer_settings::TransferSettings;
 
 /// A job type that runs its payload as a shell script.
 const SCRIPT: &str = "script";
@@ -204,7 +204,10 @@ async fn a_hanging_coordinator_does_not_delay_a_result() {
     other.set_temper(Temper::Accepting);
     let asked = ciro_base::clock::instant();
     other.hear_report(attempt(1, 1)).await;
-    assert!(asked.elapsed() < super::coordinator_client::ANSWER_LIMIT, "the worker waited for the hanging coordinator");
+    assert!(
+        asked.elapsed() < crate::cluster::coordinator_client::ANSWER_LIMIT,
+        "the worker waited for the hanging coordinator"
+    );
     other.await_accepted(attempt(1, 1)).await;
     worker.stop().await;
 }
@@ -398,7 +401,7 @@ async fn the_files_of_a_worker_are_private_to_its_user() {
     let outbox = data_dir.join("outbox");
     // Directory modes of earlier versions.
     std::fs::DirBuilder::new().mode(0o755).create(&outbox).unwrap();
-    super::outbox::Outbox::open(&outbox).unwrap();
+    crate::cluster::outbox::Outbox::open(&outbox).unwrap();
     for path in [data_dir, outbox] {
         let mode = path.metadata().unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o700, "{}", path.display());

@@ -139,7 +139,7 @@ async fn a_paused_worker_lets_its_gpu_sleep() {
     let mut cluster = Cluster::start(1, 0).await;
     let data = cluster.nodes[0].dir.with_file_name("worker-0/data");
     fs::create_dir_all(&data).unwrap();
-    ciro_worker::control::set_paused(&data, true).unwrap();
+    ciro_worker::owner::control::set_paused(&data, true).unwrap();
     add_worker(&mut cluster, &machine("P8, Disabled, None", ""), LOCKS);
     cluster.until_status(0, "a watch would have been due", |status| status["uptime_secs"].as_u64() > Some(6)).await;
     let runs = || fs::read(cluster.nodes[0].dir.with_file_name("runs")).unwrap().len();

@@ -14,8 +14,8 @@ use ciro_worker::executor::{
     Action, Attempt, AttemptResult, Executor, Failure, InputSource, JobTypeConfig, Program, Reference, Sandbox,
     Workspace,
 };
-use ciro_worker::rlimits::Args;
-use ciro_worker::wasm::module_cache::ModuleCache;
+use ciro_worker::programs::rlimits::Args;
+use ciro_worker::programs::wasm::module_cache::ModuleCache;
 use tokio::sync::oneshot;
 
 const MEMORY: u64 = 16 << 20;

@@ -1,22 +1,14 @@
-//! `/access`, `/tokens`, `/audit`, `/admission`, `/invitations`, `/trust`, `/balances` and `/payouts`: who may do what,
-//! and who did what.
+//! `/access`, `/tokens`, `/audit`, `/admission`, `/invitations` and `/trust`: who may do what, and who did what.
 //!
 //! This file has `/access`: the settings, and the caller's own rights. The other resources have a file each.
 
 mod admission;
 mod audit;
-mod balances;
-mod budgets;
-mod fields;
+pub(super) mod fields;
 mod invitations;
-mod lost_times;
-mod payouts;
 mod removal;
-mod repairs;
-mod statements;
 mod tokens;
 mod trust;
-mod unit;
 
 use ciro_domain::access::{AccessCommand, Accounts, Identity, KafkaRights, Right, Rights};
 use ciro_domain::{Command, State};
@@ -36,9 +28,8 @@ const BODY_MAX: usize = 8 << 10;
 
 pub fn routes() -> Vec<Route> {
     let rights = [settings(), tokens::routes(), audit::routes(), admission::routes(), trust::routes()];
-    let balances = [balances::routes(), budgets::routes(), vec![statements::route(), unit::route()]];
     let people = [invitations::routes(), vec![removal::route()]];
-    [rights.concat(), people.concat(), balances.concat(), payouts::routes(), repairs::routes()].concat()
+    [rights.concat(), people.concat()].concat()
 }
 
 fn settings() -> Vec<Route> {

@@ -16,9 +16,9 @@ use super::request::{Request, lock};
 use super::rights::Rights;
 use super::{deletions, missing, writing};
 use crate::error::{Failure, Kind};
-use crate::output::say;
-use crate::terminal_text::TerminalFilter;
-use crate::upload;
+use crate::terminal::output::say;
+use crate::terminal::terminal_text::TerminalFilter;
+use crate::uploads::upload;
 
 /// The most bytes that are shown of a file of errors.
 const SHOWN_MAX: usize = 64 << 10;

@@ -6,7 +6,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::path::{Path, PathBuf};
 
 use super::words::{Letter, Part, Word, is_unquoted, literal};
-use crate::ignore;
+use crate::uploads::ignore;
 
 /// A word with more expansions counts as unknown.
 const FIELDS_MAX: usize = 100_000;

@@ -21,8 +21,8 @@ use super::variables::{self, Environment};
 use super::words::{is_name, quoted};
 use super::{parcel, writing};
 use crate::error::{Failure, cannot};
-use crate::output::say;
-use crate::upload;
+use crate::terminal::output::say;
+use crate::uploads::upload;
 
 const RUNNER: &str = include_str!("runner.sh");
 

@@ -17,8 +17,8 @@ use super::reading::Role;
 use super::view::{TREE, View};
 use super::words::quoted;
 use crate::error::Failure;
-use crate::output::say;
-use crate::tree::is_private;
+use crate::terminal::output::say;
+use crate::uploads::tree::is_private;
 
 /// Make, Snakemake and Python run such files if they find them, and `.ciroignore` decides what the next line sends.
 const RUN_NAMES: [&str; 4] = ["makefile", "gnumakefile", "snakefile", ".ciroignore"];

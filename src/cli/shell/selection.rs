@@ -14,7 +14,7 @@ use super::reading::{Role, Verb};
 use super::view::View;
 use super::words::quoted;
 use crate::error::Failure;
-use crate::tree::{Tree, is_private};
+use crate::uploads::tree::{Tree, is_private};
 
 pub(super) struct Selection {
     pub view: View,

@@ -28,7 +28,7 @@ pub struct Args {
     outputs: bool,
     /// Let the worker keep the process this long for the next job that differs only in its input. The program must
     /// follow the protocol in docs/reference/warm.md
-    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     keep_warm: Option<u64>,
     /// Reserve this many cores, such as 0.5; for an image 1 by default
     #[arg(long, value_name = "CORES", value_parser = cores)]

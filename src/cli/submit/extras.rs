@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use ciro_domain::files::{PROJECT, is_attachment_name};
 use serde_json::{Map, Value, json};
 
-use crate::client::Client;
+use super::files::content_of;
+use crate::connection::client::Client;
 use crate::error::Failure;
-use crate::files::content_of;
-use crate::output::say;
-use crate::tree::Purpose;
-use crate::upload::Content;
+use crate::terminal::output::say;
+use crate::uploads::tree::Purpose;
+use crate::uploads::upload::Content;
 
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "extras")]
@@ -108,7 +108,7 @@ impl Args {
         if !path.is_dir() {
             return Ok(vec![(name.to_owned(), false, single(path).await?)]);
         }
-        let mut tree = crate::tree::Tree::select(path, Purpose::Attachment, &self.excluded)?;
+        let mut tree = crate::uploads::tree::Tree::select(path, Purpose::Attachment, &self.excluded)?;
         let mut items = Vec::new();
         for (name, file) in tree.take_large(name) {
             items.push((name, false, single(&file).await?));

@@ -7,14 +7,14 @@ use ciro_domain::batches::STAGES_MAX;
 use ciro_domain::files::is_attachment_name;
 use serde_json::{Map, Value, json};
 
-use crate::batch::{Batch, name_of, warn_if_stale};
-use crate::client::Client;
+use super::files::Source;
+use crate::connection::client::Client;
+use crate::connection::names;
 use crate::error::{Failure, printable};
-use crate::files::Source;
-use crate::job_list::Fields;
-use crate::names;
-use crate::output::{cell, say};
-use crate::upload::Content;
+use crate::jobs::batch::{Batch, name_of, warn_if_stale};
+use crate::jobs::job_list::Fields;
+use crate::terminal::output::{cell, say};
+use crate::uploads::upload::Content;
 
 /// Of the parents that an option names one by one, so many are checked for being current.
 const CHECKED_MAX: usize = 16;

@@ -5,9 +5,9 @@
 use serde_json::{Map, Value, json};
 
 use super::INPUT_FIELDS;
-use crate::client::{Client, fresh, job_path};
+use crate::connection::client::{Client, fresh, job_path};
 use crate::error::Failure;
-use crate::saved;
+use crate::jobs::saved;
 
 /// The fields that a node before 0.4.0 shows in a job as a submission has them. New options do not belong here.
 const SHOWN_AS_SUBMITTED: [&str; 16] = [
@@ -36,10 +36,10 @@ const REPEAT_COMMAND: &str = "repeat its whole command, and add --resume-from";
 pub struct Args {
     /// Store the directory outputs at this interval, such as 10m; the next attempt finds it there. Implies --metered,
     /// so a timeout or an error of the program ends the job; --resume-from continues it. Excludes --check and --redundancy
-    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     pub save_every: Option<u64>,
     /// Give the program this time to save after SIGTERM, up to the limit of the worker's owner
-    #[arg(long, value_name = "DURATION", value_parser = crate::typed::seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     pub save_grace: Option<u64>,
     /// Start from the checkpoint of this job. Without --type, --image or --spec, also with its command and files
     #[arg(long, value_name = "ID")]
@@ -50,7 +50,7 @@ impl Args {
     /// The job to continue, if any. Its submission is read only if the new job `inherits` its options.
     pub async fn earlier(&self, client: &Client, inherits: bool) -> Result<Option<Earlier>, Failure> {
         let Some(name) = &self.resume_from else { return Ok(None) };
-        let id = crate::names::job(client, name).await?;
+        let id = crate::connection::names::job(client, name).await?;
         let job = saved::job_with_checkpoint(client, &id).await?;
         let submission = if inherits { submission_of(client, &id, &job).await? } else { Map::new() };
         Ok(Some(Earlier { job, submission }))

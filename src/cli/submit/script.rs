@@ -3,12 +3,12 @@
 use ciro_base::clock;
 use serde_json::{Map, Value, json};
 
+use super::files::Source;
 use super::sender::{Item, Sender};
 use super::{JobArgs, append};
-use crate::client::Client;
+use crate::connection::client::Client;
 use crate::error::Failure;
-use crate::files::Source;
-use crate::upload::Content;
+use crate::uploads::upload::Content;
 
 /// The script finds its attachment in `$1`, and writes its result to `$2`.
 pub struct Script {

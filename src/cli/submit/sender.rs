@@ -8,12 +8,12 @@ use ciro_base::wire::wasm::Module;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
-use crate::awaited_end::AwaitedEnd;
-use crate::client::{Call, Client};
+use super::files::Source;
+use super::wasm;
+use crate::connection::client::{Call, Client};
 use crate::error::Failure;
-use crate::files::Source;
-use crate::upload::Content;
-use crate::wasm;
+use crate::jobs::awaited_end::AwaitedEnd;
+use crate::uploads::upload::Content;
 
 /// No worker takes a larger payload. A node's limit is usually lower, and is learned from its refusal.
 const PAYLOAD_MAX: u64 = 1_000 * 1024;

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use super::{merge, texts};
-use crate::client::Client;
+use crate::connection::client::Client;
 use crate::error::Failure;
 
 #[derive(Debug, Default, clap::Args)]
@@ -80,7 +80,7 @@ pub async fn resolve_workers(spec: &mut Map<String, Value>, client: &Client) -> 
         let workers = spec.get_mut("requirements").and_then(|all| all.pointer_mut(list)?.as_array_mut());
         for worker in workers.into_iter().flatten() {
             if let Some(text) = worker.as_str() {
-                *worker = crate::names::worker(client, text).await?.into();
+                *worker = crate::connection::names::worker(client, text).await?.into();
             }
         }
     }

@@ -17,17 +17,18 @@ use serde_json::{Map, Value};
 
 use self::keys::Keys;
 use self::members::Members;
+use super::files::Source;
+use super::labels;
+use super::outcome::Outcome;
 use super::sender::Sender;
+use super::submission_log::SubmissionLog;
 use super::{JobArgs, submit_all};
-use crate::batch::{first_names, name_of};
-use crate::client::Client;
+use crate::Remote;
+use crate::connection::client::Client;
 use crate::error::{Failure, printable};
-use crate::files::Source;
-use crate::job_list::Fields;
-use crate::outcome::Outcome;
-use crate::output::{cell, say};
-use crate::submission_log::SubmissionLog;
-use crate::{Remote, labels};
+use crate::jobs::batch::{first_names, name_of};
+use crate::jobs::job_list::Fields;
+use crate::terminal::output::{cell, say};
 
 struct Input {
     source: Source,

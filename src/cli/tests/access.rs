@@ -11,10 +11,10 @@ use clap::Parser;
 use serde_json::json;
 
 use super::{Asked, Reply, Server, client, problem};
-use crate::client::{Call, Client};
-use crate::credential::{Credential, choose};
-use crate::login_file::Login;
-use crate::{Cli, Remote, block_on, run};
+use crate::connection::client::{Call, Client};
+use crate::connection::credential::{Credential, choose};
+use crate::connection::login_file::Login;
+use crate::{Cli, Remote, block_on};
 
 /// The tokens that a server was shown, in order.
 fn shown(server: &Server) -> Vec<Option<String>> {
@@ -123,7 +123,7 @@ fn line(line: &str, servers: &[&Server]) -> u8 {
     let mut cli = Cli::try_parse_from(format!("x {line}").split(' ')).unwrap();
     cli.remote.node = servers.iter().map(|server| server.url.clone()).collect();
     cli.remote.token_file = file.path().to_str().map(str::to_owned);
-    run(cli).map_or_else(|failure| failure.code(), |()| 0)
+    crate::run(cli).map_or_else(|failure| failure.code(), |()| 0)
 }
 
 fn lines(server: &Server) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use ciro_config::testing::{cell, hold, made_by, wrap};
 use ciro_submission::combinations::{RULES, Relation};
-use ciro_worker::args::Args as Worker;
+use ciro_worker::config::args::Args as Worker;
 use clap::{Arg, ArgAction, Command, CommandFactory};
 
 use super::Cli;

@@ -12,10 +12,10 @@ use nix::unistd::{AccessFlags, eaccess, geteuid};
 use toml::{Table, toml};
 
 use super::{places, questions};
+use crate::connection::login_file;
 use crate::error::{Failure, Kind};
-use crate::login_file;
-use crate::output::say;
 use crate::shell::JOB_TYPE;
+use crate::terminal::output::say;
 
 /// The versions that the Python package supports begin with this one.
 const OLDEST_PYTHON: u32 = 10;

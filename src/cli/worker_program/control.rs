@@ -4,13 +4,13 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ciro_worker::args::Args;
-use ciro_worker::control::{self, Order};
-use ciro_worker::status::{Outcome, Status};
+use ciro_worker::config::args::Args;
+use ciro_worker::owner::control::{self, Order};
+use ciro_worker::owner::status::{Outcome, Status};
 
 use super::places;
 use crate::error::{Failure, Kind, printable};
-use crate::output::{self, counted};
+use crate::terminal::output::{self, counted};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -1,15 +1,16 @@
 //! The question of `setup` about job types. A container engine is tried only if a chosen type needs one.
 
-use ciro_worker::args::Setup;
+use ciro_worker::Settings;
 use ciro_worker::config::EXAMPLE;
-use ciro_worker::{Settings, survey};
+use ciro_worker::config::args::Setup;
+use ciro_worker::owner::survey;
 use tokio::runtime::Runtime;
 use toml::{Table, Value, toml};
 
 use super::questions::{Draft, Interview, list};
 use super::{client_code, ollama, service};
 use crate::error::{Failure, printable};
-use crate::output::say;
+use crate::terminal::output::say;
 
 const CONTAINER: &str = "container";
 const DEFAULT_IMAGES: &str = "docker.io/library/";

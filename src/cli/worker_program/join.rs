@@ -10,14 +10,14 @@ use std::process::{Child, Command, Stdio};
 
 use ciro_base::files;
 use ciro_domain::access::NodeAddresses;
-use ciro_worker::args::{Args, Join, Setup};
+use ciro_worker::config::args::{Args, Join, Setup};
 use nix::unistd::geteuid;
 
 use super::setup::{self, Answers, Purpose};
 use super::{control, package_service, service, trial};
 use crate::error::{Failure, Kind, cannot};
-use crate::invite;
-use crate::output::{self, say};
+use crate::rights::invite;
+use crate::terminal::output::{self, say};
 
 pub(super) fn run(args: &Args, join: &Join) -> Result<(), Failure> {
     let invitation =
@@ -53,7 +53,7 @@ fn stop(args: &Args, data_dir: &Path) -> Result<(), Failure> {
 fn start_here(args: &Args, answers: &Answers) -> Result<(), Failure> {
     let (config, data_dir) = (&answers.config, &answers.settings.data_dir);
     let unit = setup::write(answers)?;
-    if ciro_worker::control::is_running(data_dir) {
+    if ciro_worker::owner::control::is_running(data_dir) {
         stop(args, data_dir)?;
     }
     say("Starting the worker…");

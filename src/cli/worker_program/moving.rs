@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use ciro_base::{clock, files, operator_files};
 use ciro_mesh::Identity;
-use ciro_worker::args::Args;
+use ciro_worker::cluster::moving::LEARNED_FILE;
 use ciro_worker::config::Layered;
-use ciro_worker::control::Order;
-use ciro_worker::moving::LEARNED_FILE;
-use ciro_worker::{Settings, settings, survey};
+use ciro_worker::config::args::Args;
+use ciro_worker::owner::control::Order;
+use ciro_worker::owner::survey;
+use ciro_worker::{Settings, settings};
 use clap::Parser as _;
 use nix::unistd::geteuid;
 use serde::Deserialize;
@@ -23,9 +24,9 @@ use toml::{Spanned, Value};
 
 use super::places::{self, PACKAGE_CONFIG};
 use super::{control, package_service};
-use crate::cluster_addresses::Addresses;
+use crate::connection::cluster_addresses::Addresses;
 use crate::error::{Failure, Kind, cannot, chain};
-use crate::output::say;
+use crate::terminal::output::say;
 
 /// The time for a connection and a first answer on a slow link.
 const CONNECT_LIMIT: Duration = Duration::from_secs(90);

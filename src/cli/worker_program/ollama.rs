@@ -3,15 +3,15 @@
 use std::num::NonZeroU32;
 
 use ciro_domain::Price;
-use ciro_worker::args::Setup;
-use ciro_worker::status::Market;
-use ciro_worker::survey;
+use ciro_worker::config::args::Setup;
+use ciro_worker::owner::status::Market;
+use ciro_worker::owner::survey;
 use tokio::runtime::Runtime;
 use toml::{Table, Value, toml};
 
 use super::questions::{Draft, Interview, is_yes};
 use crate::error::{Failure, printable};
-use crate::output::say;
+use crate::terminal::output::say;
 
 pub(super) const MODEL: &str = "model";
 

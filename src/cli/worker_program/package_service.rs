@@ -9,8 +9,8 @@ use nix::unistd::{Group, chown, geteuid};
 use super::places::{PACKAGE_CONFIG, PACKAGE_DATA_DIR};
 use super::trial;
 use crate::error::{Failure, cannot};
-use crate::output::{self, say};
-use crate::service_manager::{has_unit, run};
+use crate::node::service_manager::{has_unit, run};
+use crate::terminal::output::{self, say};
 
 const NAME: &str = "ciro-worker";
 const DROP_INS: &str = "/etc/systemd/system/ciro-worker.service.d";
@@ -27,7 +27,7 @@ ProtectControlGroups=no
 const FOR_DOCKER: &str = "SupplementaryGroups=docker\n\n[Unit]\nWants=docker.service\n";
 
 /// Returns the path of the configuration.
-pub(super) fn check(args: &ciro_worker::args::Args) -> Result<PathBuf, Failure> {
+pub(super) fn check(args: &ciro_worker::config::args::Args) -> Result<PathBuf, Failure> {
     if args.config.is_some() || args.data_dir.is_some() {
         Err(Failure::usage(format!("the service uses {PACKAGE_CONFIG} and {PACKAGE_DATA_DIR}")))
     } else if !geteuid().is_root() {

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use ciro_base::operator_files;
-use ciro_worker::args::Args;
+use ciro_worker::config::args::Args;
 use ciro_worker::config::{self, Layered};
-use ciro_worker::control::is_running;
+use ciro_worker::owner::control::is_running;
 
 use crate::error::{Failure, chain};
 

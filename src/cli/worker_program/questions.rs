@@ -9,11 +9,11 @@ use ciro_domain::Price;
 use ciro_domain::currency::Amount;
 use ciro_worker::Settings;
 use ciro_worker::config::{Error, Layered};
-use ciro_worker::status::Market;
+use ciro_worker::owner::status::Market;
 use toml::{Table, Value};
 
 use crate::error::{Failure, Kind, printable};
-use crate::output::say;
+use crate::terminal::output::say;
 
 #[derive(Clone, Default)]
 pub(super) struct Draft(pub Table);

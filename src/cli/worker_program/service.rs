@@ -8,7 +8,7 @@ use nix::unistd::{User, geteuid};
 
 use super::{host, places};
 use crate::error::Failure;
-use crate::service_manager::has_systemd;
+use crate::node::service_manager::has_systemd;
 
 /// Whether this account has no service manager now, as after `sudo -i`. Rootless podman cannot be tried then.
 pub(super) fn lacks_session() -> bool {

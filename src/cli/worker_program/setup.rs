@@ -10,19 +10,20 @@ use ciro_domain::Price;
 use ciro_domain::access::{TicketRefusal, WorkerInvitation};
 use ciro_domain::plural::counted;
 use ciro_mesh::Identity;
-use ciro_worker::args::{Args, Setup};
-use ciro_worker::moving::LEARNED_FILE;
-use ciro_worker::status::Market;
-use ciro_worker::{Settings, survey};
+use ciro_worker::Settings;
+use ciro_worker::cluster::moving::LEARNED_FILE;
+use ciro_worker::config::args::{Args, Setup};
+use ciro_worker::owner::status::Market;
+use ciro_worker::owner::survey;
 use tokio::runtime::Runtime;
 use toml::toml;
 
 use super::questions::{self, Draft, Flag, Interview, is_yes, list};
 use super::{client_code, job_types, ollama, package_service, places, service, status};
 use crate::error::{Failure, Kind, printable};
-use crate::output::{self, say};
-use crate::service_manager::has_systemd;
+use crate::node::service_manager::has_systemd;
 use crate::submit::mebibytes;
+use crate::terminal::output::{self, say};
 
 /// The highest value of `inputs.cache_bytes`.
 const CACHE_MAX_MB: i64 = 1 << 20;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ciro_worker::status::{ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, Market, NextPayout, Status};
+use ciro_worker::owner::status::{ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, Market, NextPayout, Status};
 
 use indicatif::HumanBytes;
 
 use crate::error::printable;
-use crate::output::duration;
+use crate::terminal::output::duration;
 
 /// Longest list of running jobs or going prices, and of changes of the reputation. The JSON has all.
 const ITEMS_MAX: usize = 10;
@@ -79,7 +79,8 @@ fn causes(status: &Status) -> Vec<String> {
 }
 
 fn running(status: &Status) -> Vec<String> {
-    let mut lines = vec![format!("{} of {}", status.running.len(), crate::output::counted(status.slots, "slot"))];
+    let mut lines =
+        vec![format!("{} of {}", status.running.len(), crate::terminal::output::counted(status.slots, "slot"))];
     for job in status.running.iter().take(ITEMS_MAX) {
         let limit = if job.metered { "up to " } else { "" };
         let unsettled = if job.settled { "" } else { ", unsettled" };
@@ -91,7 +92,7 @@ fn running(status: &Status) -> Vec<String> {
 
 fn kept(process: &KeptProcess) -> String {
     let client = process.client.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
-    let (idle, jobs) = (duration(process.idle_secs), crate::output::counted(process.jobs, "job"));
+    let (idle, jobs) = (duration(process.idle_secs), crate::terminal::output::counted(process.jobs, "job"));
     let gpu = if process.has_gpu { " and a GPU" } else { "" };
     format!("{}{client}, idle for {idle} after {jobs}, with {} MiB{gpu}", process.r#type, process.memory_mb)
 }
@@ -108,7 +109,7 @@ fn reputation(status: &Status) -> Option<String> {
 
 fn rejected(status: &Status) -> Option<String> {
     let (results, bids) =
-        (crate::output::counted(status.rejected.results, "result"), status.market.show(status.rejected.bids));
+        (crate::terminal::output::counted(status.rejected.results, "result"), status.market.show(status.rejected.bids));
     (status.rejected.results > 0).then(|| {
         format!("{results} with bids of {bids} did not pass a check since the start; see limits.refuse_checked")
     })

@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use ciro_base::clock;
-use ciro_worker::control::{self, Order};
 use ciro_worker::executor::FIRST_PROBE;
-use ciro_worker::status::{Outcome, Status};
+use ciro_worker::owner::control::{self, Order};
+use ciro_worker::owner::status::{Outcome, Status};
 
 use crate::error::{Failure, Kind, printable};
-use crate::output::{self, say};
+use crate::terminal::output::{self, say};
 
 /// The time for the worker's start and its first container, on a slow machine.
 const LIMIT: Duration = Duration::from_secs(600);

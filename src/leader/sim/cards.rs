@@ -6,8 +6,8 @@ use ciro_base::wire::proto::mesh::v1::Assignment;
 use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::resources::{FEATURE, Resources};
 use ciro_domain::worker::Capabilities;
-use ciro_worker::gpu::{Card, Gpus};
-use ciro_worker::resource_pool::{ResourcePool, Wanted};
+use ciro_worker::machine::gpu::{Card, Gpus};
+use ciro_worker::machine::resource_pool::{ResourcePool, Wanted};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 

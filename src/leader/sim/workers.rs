@@ -19,7 +19,7 @@ use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, JobId, Price, Timestamp, WorkerId};
 use ciro_mesh::Audience;
 use ciro_mesh::Identity;
-use ciro_worker::bidder::{self, JobTypeTerms, WorkerCapacity};
+use ciro_worker::bids::bidder::{self, JobTypeTerms, WorkerCapacity};
 use ciro_worker::{AssignmentAnswer, RunningAttempts};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -233,7 +233,7 @@ impl World {
 
     fn bid(&mut self, worker: usize, message: &proto::Announcement) -> Option<proto::Bids> {
         let turn = self.between(0, 1_000);
-        let (hand, disk) = (&self.crew[worker], ciro_worker::disk_room::DiskRoom::UNLIMITED);
+        let (hand, disk) = (&self.crew[worker], ciro_worker::files::disk_room::DiskRoom::UNLIMITED);
         let offer = WorkerCapacity {
             secs_left: None,
             hands_back: false,

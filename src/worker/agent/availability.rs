@@ -14,11 +14,11 @@ use ciro_domain::models::{ModelDetails, ModelTerms, Models};
 use tracing::warn;
 
 use super::{Agent, Parts};
-use crate::bidder::JobTypeTerms;
+use crate::attempts::failure_pause::FAILURE_PAUSE;
+use crate::attempts::own_faults::Verdict;
+use crate::attempts::running_attempts::{Cause, Key};
+use crate::bids::bidder::JobTypeTerms;
 use crate::executor::{Failure, FailureScope, Offer};
-use crate::failure_pause::FAILURE_PAUSE;
-use crate::own_faults::Verdict;
-use crate::running_attempts::{Cause, Key};
 
 /// The longest pause that a server can ask for with `Retry-After`.
 const ASKED_PAUSE_MAX_SECS: u32 = 60;
@@ -26,7 +26,7 @@ const ASKED_PAUSE_MAX_SECS: u32 = 60;
 impl Agent {
     /// Pauses the jobs that would fail in the same way. One model's failures do not pause the others.
     pub(super) fn on_failure(&mut self, key: Key, kind: String, model: Option<&str>, failure: &Failure) {
-        if failure.code == crate::attempt::NO_ROOM {
+        if failure.code == crate::attempts::attempt::NO_ROOM {
             return self.note_lack_of_room(key.0);
         }
         let of_model = model.map(UnavailableType::kind_of_model);
@@ -92,7 +92,7 @@ impl Agent {
         self.failure_pauses.reason(kind, clock::instant()).is_some()
     }
 
-    /// Whether the [gate](crate::gate) lets no jobs in.
+    /// Whether the [gate](crate::owner::gate) lets no jobs in.
     pub(super) fn is_closed(&self) -> bool {
         self.parts.monitor.gate.lock().is_closed(clock::now())
     }

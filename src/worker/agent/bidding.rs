@@ -10,10 +10,10 @@ use ciro_mesh::{Audience, Handle, Topic};
 use tracing::debug;
 
 use super::Agent;
-use crate::attempt::AttemptRunner;
-use crate::bidder::{self, WaitingTerms, WorkerCapacity};
-use crate::registrar::register;
-use crate::skip::Skip;
+use crate::attempts::attempt::AttemptRunner;
+use crate::bids::bidder::{self, WaitingTerms, WorkerCapacity};
+use crate::bids::skip::Skip;
+use crate::cluster::registrar::register;
 
 impl Agent {
     pub(super) fn bid(&mut self, leader: PeerId, announcement: Announcement) {

@@ -14,12 +14,12 @@ use ciro_domain::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
 use super::Agent;
-use crate::activity::Running;
+use crate::attempts::running_attempts::{AssignmentAnswer, Cause, Key};
+use crate::attempts::slots::Turn;
+use crate::cluster::registrar::Registration;
 use crate::executor::{Attempt, Extras, InputSource, KeepWarm, Reference};
-use crate::registrar::Registration;
-use crate::resource_pool::Wanted;
-use crate::running_attempts::{AssignmentAnswer, Cause, Key};
-use crate::slots::Turn;
+use crate::machine::resource_pool::Wanted;
+use crate::owner::activity::Running;
 
 /// The reason in a [`Stop`] that tells the worker to register again.
 const UNKNOWN_WORKER: &str = "unknown_worker";
@@ -93,7 +93,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     if agent.is_closed() || agent.parts.attempt_runner.executor.why_not_ready(&work.kind).is_some() {
         return Err(wire::NOT_READY);
     }
-    if !crate::bidder::takes_client(&agent.settings.capabilities, &work.kind, &payment) {
+    if !crate::bids::bidder::takes_client(&agent.settings.capabilities, &work.kind, &payment) {
         return Err(wire::NOT_READY);
     }
     if agent.takes_none() || agent.is_type_paused(&work.kind) {

@@ -6,10 +6,10 @@ use ciro_base::clock;
 use tracing::info;
 
 use super::Agent;
-use crate::activity::Running;
-use crate::attempt::Done;
-use crate::held_results::HeldResult;
-use crate::running_attempts::Key;
+use crate::attempts::attempt::Done;
+use crate::attempts::running_attempts::Key;
+use crate::bids::held_results::HeldResult;
+use crate::owner::activity::Running;
 
 impl Agent {
     pub(super) fn count_pay(&mut self, Running { payment, price, .. }: Running, done: &Done) {

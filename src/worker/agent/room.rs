@@ -1,4 +1,4 @@
-//! Applies the measurements of the [disk](crate::disk) to the cache and to the running attempts.
+//! Applies the measurements of the [disk](crate::files::disk) to the cache and to the running attempts.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use ciro_base::{clock, wire};
 use ciro_domain::JobId;
 
 use super::Agent;
-use crate::running_attempts::Cause;
+use crate::attempts::running_attempts::Cause;
 
 /// How long the worker does not bid for a job whose files did not fit after all.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);

@@ -57,9 +57,9 @@ use super::progress::ProgressBoard;
 use super::saver::{Saver, is_own_exit};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
-use crate::cgroup;
-use crate::job_logs::Stream;
-use crate::running_attempts::Cause;
+use crate::attempts::running_attempts::Cause;
+use crate::files::job_logs::Stream;
+use crate::machine::cgroup;
 pub use engine::{Engine, EngineSettings};
 pub use images::Images;
 

@@ -21,9 +21,9 @@ use ciro_domain::files::{Attachment, FileRef};
 use super::shared_tree::SharedTree;
 use super::workspace::{AttemptDir, allow_running};
 use super::{Attempt, Failure};
-use crate::job_logs::Stream;
-use crate::resource_pool::Grant;
-use crate::share::Share;
+use crate::files::job_logs::Stream;
+use crate::machine::resource_pool::Grant;
+use crate::machine::share::Share;
 
 #[derive(Clone, Debug, Default)]
 pub struct Extras {

@@ -38,8 +38,8 @@ pub use self::models::Served;
 use self::readiness::Readiness;
 use super::process::asked_to_stop;
 use super::{Attempt, AttemptResult, Failure};
-use crate::job_logs::{AttemptLog, Stream};
-use crate::running_attempts::Cause;
+use crate::attempts::running_attempts::Cause;
+use crate::files::job_logs::{AttemptLog, Stream};
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 

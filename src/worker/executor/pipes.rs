@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 use tokio::process::{ChildStderr, ChildStdin};
 use tokio_util::sync::CancellationToken;
 
-use crate::job_logs::{AttemptLog, Stream};
+use crate::files::job_logs::{AttemptLog, Stream};
 
 /// The largest pipe that a process without privileges can ask for, by default.
 const PIPE_BYTES_MAX: usize = 1 << 20;

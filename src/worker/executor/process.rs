@@ -25,10 +25,11 @@ use super::pipes::{self, PipeState, Watched};
 use super::saver::{Saver, is_own_exit};
 use super::workspace::{AttemptDir, GroupNote};
 use super::{Attempt, AttemptResult, Failure, FailureScope, progress};
-use crate::job_logs::{AttemptLog, Stream};
-use crate::running_attempts::Cause;
-use crate::share::Share;
-use crate::{exec_error, gpu, rlimits, wasm};
+use crate::attempts::running_attempts::Cause;
+use crate::files::job_logs::{AttemptLog, Stream};
+use crate::machine::gpu;
+use crate::machine::share::Share;
+use crate::programs::{exec_error, rlimits, wasm};
 use ciro_blobs::blob_store::Pin;
 
 /// Exit code of a process that SIGKILL ended.

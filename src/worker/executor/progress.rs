@@ -17,7 +17,7 @@ use ciro_base::tasks::Tasks;
 use nix::fcntl::OFlag;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::running_attempts::Key;
+use crate::attempts::running_attempts::Key;
 
 /// The environment variable with the path of the progress file.
 pub(super) const VARIABLE: &str = "CIRO_PROGRESS_FILE";

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use super::pausable::Pausable;
 use super::workspace::AttemptDir;
 use super::{Attempt, procfs};
-use crate::running_attempts::Cause;
+use crate::attempts::running_attempts::Cause;
 
 /// The exit codes of a program that SIGTERM has ended, or whose handler says so. Many handlers use that of SIGINT.
 const TERMINATED: [i32; 2] = [143, 130];
@@ -39,7 +39,7 @@ const END_NOTICED: Duration = Duration::from_secs(1);
 /// More than the tick of the clock from which files get their times.
 const FILE_TICK: Duration = Duration::from_millis(20);
 
-/// What an attempt hands to [`crate::checkpoints`].
+/// What an attempt hands to [`crate::files::checkpoints`].
 #[derive(Debug)]
 pub enum Saved {
     /// The stamp of the outputs that the attempt starts from.

@@ -19,7 +19,7 @@ use super::{
     Action, Attempt, AttemptResult, Executor, Failure, InputSource, JobTypeConfig, Program, Reference, Workspace,
     orphans,
 };
-use crate::running_attempts::Cause;
+use crate::attempts::running_attempts::Cause;
 use ciro_blobs::blob_store::BlobStore;
 
 struct Bench {

@@ -29,8 +29,8 @@ use super::output::Sink;
 use super::process::{self, asked_to_stop};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Executor, Failure, Process};
-use crate::job_logs::{AttemptLog, Stream};
-use crate::running_attempts::Cause;
+use crate::attempts::running_attempts::Cause;
+use crate::files::job_logs::{AttemptLog, Stream};
 
 /// A job's request to keep its process.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Runs a client's WebAssembly module in its own process, through [`crate::wasm`].
+//! Runs a client's WebAssembly module in its own process, through [`crate::programs::wasm`].
 //!
 //! The payload contains module and input ([`ciro_base::wire::wasm`]). A module that could be started is cached, and later
 //! jobs may name it by its digest.
@@ -15,10 +15,10 @@ use super::output::Sink;
 use super::process::{self, Program};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
+use crate::attempts::running_attempts::Cause;
 use crate::executor::FailureScope;
-use crate::running_attempts::Cause;
-use crate::wasm::module_cache::ModuleCache;
-use crate::wasm::{Args, End};
+use crate::programs::wasm::module_cache::ModuleCache;
+use crate::programs::wasm::{Args, End};
 
 /// File name of the module in the attempt's directory.
 const MODULE: &str = "module.wasm";

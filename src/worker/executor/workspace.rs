@@ -16,7 +16,7 @@ use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 use tokio::sync::{OnceCell, RwLock};
 
 use super::orphans;
-use crate::running_attempts::{Key, key_in_name};
+use crate::attempts::running_attempts::{Key, key_in_name};
 
 /// Extension of directories that could not be removed.
 const KEPT: &str = "left";

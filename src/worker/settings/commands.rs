@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::{Settings, limits, range};
 use crate::config::{self, Layered};
-use crate::exec_error;
 use crate::executor::{Action, ClientVariables, Program};
+use crate::programs::exec_error;
 
 /// The default search path for programs, which `env` can replace.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -1,7 +1,7 @@
 //! Checks the settings for graphics cards against the cards of this machine.
 
 use crate::config;
-use crate::gpu::{Card, Gpus};
+use crate::machine::gpu::{Card, Gpus};
 
 /// `visible`: the worker's own `CUDA_VISIBLE_DEVICES`.
 pub(super) fn find(

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use super::range;
 use crate::config::{self, Layered};
-use crate::{rlimits, wasm};
+use crate::programs::{rlimits, wasm};
 
 /// Largest size, in MiB.
 const SIZE_MAX_MB: u64 = 1 << 24;

@@ -11,10 +11,10 @@ use ciro_domain::metering::HourlyPrices;
 use ciro_domain::worker::is_worker_name;
 
 use super::{Settings, range};
+use crate::bids::unpaid::UnpaidLimit;
 use crate::config::{self, Layered};
 use crate::executor::WarmLimits;
-use crate::hours::Hours;
-use crate::unpaid::UnpaidLimit;
+use crate::owner::hours::Hours;
 
 #[derive(Clone, Debug, Default)]
 pub struct OwnerSettings {

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::commands::{PATH, find};
 use super::range;
-use crate::bid_hook::Rule;
+use crate::bids::bid_hook::Rule;
+use crate::bids::pricing::Rates;
 use crate::config::{self, Layered};
-use crate::pricing::Rates;
 
 /// Most clients that may be refused.
 const REFUSED_MAX: usize = 10_000;
 
-/// All but the amounts, which [`crate::price_list`] sets.
+/// All but the amounts, which [`crate::bids::price_list`] sets.
 pub(super) fn rates(layered: &Layered, refused_clients: &Arc<BTreeSet<String>>) -> Result<Rates, config::Error> {
     let price = &layered.file.price;
     range(layered, "price.busy_percent", price.busy_percent.into(), 0..=10_000)?;

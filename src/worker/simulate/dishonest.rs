@@ -16,7 +16,7 @@ use tracing::debug;
 
 use super::Dishonest;
 use crate::Settings;
-use crate::registrar::register;
+use crate::cluster::registrar::register;
 
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(500);

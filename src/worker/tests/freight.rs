@@ -121,6 +121,6 @@ pub(super) fn transfers() -> TransferSettings {
         inline_bytes: 1_000,
         store_bytes: 2 << 20,
         keep: long,
-        job_logs: crate::job_logs::LogLimits { store_bytes: 1 << 20, keep: long },
+        job_logs: crate::files::job_logs::LogLimits { store_bytes: 1 << 20, keep: long },
     }
 }

@@ -1,4 +1,4 @@
-"""Patterns in the form of `.gitignore`. The command line has the same rules in `src/cli/ignore.rs`."""
+"""Patterns in the form of `.gitignore`. The command line has the same rules in `src/cli/uploads/ignore.rs`."""
 
 import codecs
 import os

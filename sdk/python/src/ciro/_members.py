@@ -1,6 +1,7 @@
 """The members that a login has learned from its cluster, in a file that this package shares with the command line.
 
-Only a node that has proved its identity over TLS names members. The rules are those of src/cli/known_members.rs.
+Only a node that has proved its identity over TLS names members. The rules are those of
+src/cli/connection/known_members.rs.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Selects the files of a directory, and packs them. The command line makes the same bytes: see `src/cli/tree.rs`.
+"""Selects the files of a directory, and packs them. `src/cli/uploads/tree.rs` makes the same bytes.
 
 Invariants
 

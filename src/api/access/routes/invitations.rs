@@ -14,10 +14,10 @@ use warp::http::StatusCode;
 use warp::reply::Response;
 
 use super::BODY_MAX;
-use super::budgets::{self, Budget};
 use super::fields::{DAY_SECS, name, within};
 use crate::access::{Need, count_wrong_secret, transport};
 use crate::decode::{self, Int};
+use crate::money::budgets::{self, Budget};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;

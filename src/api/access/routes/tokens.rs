@@ -10,13 +10,14 @@ use utoipa::ToSchema;
 use warp::http::StatusCode;
 use warp::reply::Response;
 
+use super::BODY_MAX;
 use super::fields::{
     DAY_SECS, account_names, accounts, accounts_schema, name, right_names, rights, rights_schema, within,
 };
-use super::{BODY_MAX, budgets};
 use crate::access::Need;
 use crate::access::need::decide;
 use crate::decode::{self, Int};
+use crate::money::budgets;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;

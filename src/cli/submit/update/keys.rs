@@ -10,7 +10,7 @@ use ciro_domain::Digest;
 use serde_json::Value;
 
 use super::members::Members;
-use crate::client::{Call, Client, fresh, job_path};
+use crate::connection::client::{Call, Client, fresh, job_path};
 use crate::error::Failure;
 use crate::submit::sender::{Item, Sender};
 

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use ciro_domain::plural::counted_as;
 use serde_json::{Value, json};
 
-use crate::batch::Lists;
-use crate::client::{Call, Client, fresh, job_path};
+use crate::connection::client::{Call, Client, fresh, job_path};
 use crate::error::Failure;
-use crate::job_list::{Fields, filtered};
-use crate::output::{cell, say};
+use crate::jobs::batch::Lists;
+use crate::jobs::job_list::{Fields, filtered};
+use crate::terminal::output::{cell, say};
 
 /// Jobs that one request replaces or cancels.
 const JOBS_MAX: usize = 1_000;
@@ -92,7 +92,7 @@ impl<'a> Members<'a> {
             say(&format!(
                 "warning: {} on, with another tag or without a name. `job cancel` takes the ids: {}",
                 counted_as(running.len(), "former member runs", "former members run"),
-                crate::batch::first_names(&running, running.len())
+                crate::jobs::batch::first_names(&running, running.len())
             ));
         }
         if cancelled.is_empty() { Ok(()) } else { self.change("/jobs/cancel", &cancelled).await }

@@ -11,12 +11,12 @@ use serde_json::Value;
 
 use super::members::Members;
 use super::{Input, is_usable};
-use crate::batch::{first_names, name_of};
-use crate::client::{Call, Client, job_path};
+use crate::connection::client::{Call, Client, job_path};
 use crate::error::Failure;
-use crate::output::{self, cell, say};
+use crate::jobs::batch::{first_names, name_of};
 use crate::submit::AT_ONCE;
 use crate::submit::sender::Sender;
+use crate::terminal::output::{self, cell, say};
 
 /// The inputs with one file name and one content, and the jobs that had those.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use ciro_base::wire::proto::mesh::v1::Assignment;
 use ciro_domain::Command;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::waiting_slots::SHORT_MIN_MS;
-use ciro_worker::bidder::WaitingTerms;
+use ciro_worker::bids::bidder::WaitingTerms;
 use ciro_worker::{Line, Turn};
 
 use super::super::world::{World, note};

@@ -21,13 +21,13 @@ use tokio::sync::Notify;
 use tracing::info;
 
 use super::gpu_access::{self, GpuAccess};
-use crate::cgroup::weight;
 use crate::executor::Failure;
-use crate::gpu::Gpus;
+use crate::machine::cgroup::weight;
+use crate::machine::gpu::Gpus;
 
 use super::guard::Guard;
 use super::info::Info;
-use crate::running_attempts::Key;
+use crate::attempts::running_attempts::Key;
 
 /// Time for one command, which shows no progress. Some storage drivers copy the whole image for each container.
 const COMMAND_LIMIT: Duration = Duration::from_secs(900);

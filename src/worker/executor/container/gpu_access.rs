@@ -5,7 +5,7 @@ use std::path::Path;
 use ciro_domain::cuda::Version;
 
 use super::info::Info;
-use crate::gpu::Gpus;
+use crate::machine::gpu::Gpus;
 
 /// The settings of the toolkit's service, which writes the CDI file again after each update of the driver.
 const REFRESH_SETTINGS: &str = "/etc/nvidia-container-toolkit/nvidia-cdi-refresh.env";

@@ -12,12 +12,12 @@ use super::engine::start_failure;
 pub(in crate::executor) use super::images::Image;
 use super::usage::Usage;
 use super::{ContainerType, Run, RunEnd, out_of_memory, written};
-use crate::cgroup;
+use crate::attempts::running_attempts::Cause;
 use crate::executor::output::Sink;
 use crate::executor::progress::ProgressBoard;
 use crate::executor::workspace::AttemptDir;
 use crate::executor::{Attempt, AttemptResult, Failure, process, procfs};
-use crate::running_attempts::Cause;
+use crate::machine::cgroup;
 
 pub(in crate::executor) struct Live {
     pub job_type: ContainerType,

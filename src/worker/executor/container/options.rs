@@ -17,9 +17,9 @@ use nix::unistd::{getegid, geteuid};
 use super::engine::EngineSettings;
 use super::images::Image;
 use super::info::Info;
-use crate::cgroup::weight;
 use crate::executor::environment;
 use crate::executor::{Attempt, Failure, progress};
+use crate::machine::cgroup::weight;
 
 /// The mounted directory as the container sees it, and names in it.
 pub const WORK: &str = "/work";

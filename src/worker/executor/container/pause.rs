@@ -3,9 +3,9 @@
 use ciro_base::tasks::Tasks;
 
 use super::Engine;
-use crate::cgroup;
 use crate::executor::pausable::Pausable;
 use crate::executor::procfs;
+use crate::machine::cgroup;
 
 pub(super) struct Freezer<'a> {
     pub engine: &'a Engine,

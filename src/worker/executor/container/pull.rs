@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::engine::{Engine, message_in};
 use crate::executor::Attempt;
 use crate::executor::progress::ProgressBoard;
-use crate::job_logs::Stream;
+use crate::files::job_logs::Stream;
 use crate::machine;
 
 /// A pull ends when a disk has less than this free, in bytes.

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use super::engine::{Engine, Ready};
 use super::info::Info;
 use super::trial::Trial;
-use crate::gpu::Gpus;
+use crate::machine::gpu::Gpus;
 
 /// Bounds of the pause between probes while something does not work.
 const PAUSE_MIN: Duration = Duration::from_secs(5);

@@ -19,8 +19,8 @@ use super::images::{self, Image};
 use super::info::Info;
 use super::options::{self, Creation};
 use crate::executor::{Attempt, Extras, InputSource};
-use crate::gpu::Gpus;
-use crate::resource_pool::Grant;
+use crate::machine::gpu::Gpus;
+use crate::machine::resource_pool::Grant;
 
 const SHELL: &str = "/bin/sh";
 

@@ -15,7 +15,8 @@ use ciro_base::tasks::Tasks;
 
 use super::engine::EngineSettings;
 use crate::executor::{Failure, procfs};
-use crate::{cgroup, machine};
+use crate::machine;
+use crate::machine::cgroup;
 
 /// The pause between two measurements: at least this, and this many times as long as the last one took.
 const PAUSE_MIN: Duration = Duration::from_millis(200);

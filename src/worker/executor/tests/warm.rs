@@ -7,7 +7,7 @@ use nix::unistd::Pid;
 
 use super::*;
 use crate::executor::{KeepWarm, WarmLimits};
-use crate::job_logs::Stream;
+use crate::files::job_logs::Stream;
 
 const SERVE: &str = include_str!("serve.sh");
 const LIMITS: WarmLimits = WarmLimits { idle: Duration::from_secs(600), may_keep_gpus: false, count: 2 };

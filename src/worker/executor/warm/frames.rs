@@ -10,7 +10,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _
 
 use crate::executor::output::{Sink, Taken};
 use crate::executor::{Attempt, environment};
-use crate::job_logs::{AttemptLog, Stream};
+use crate::files::job_logs::{AttemptLog, Stream};
 
 /// Longer than the mark, and than an exit code with a size.
 const LINE_MAX: u64 = 64;

@@ -22,14 +22,14 @@ use tokio_util::task::AbortOnDropHandle;
 use super::Job;
 use super::frames::{Mark, NoAnswer};
 use super::host::{Host, Sample, breaks_protocol};
+use crate::attempts::running_attempts::{Cause, Key};
 use crate::executor::background::QUIET;
 use crate::executor::container::kept::{Image, Live};
 use crate::executor::output::{Sink, Taken};
 use crate::executor::pipes::{self, PipeState, Watched};
 use crate::executor::workspace::AttemptDir;
 use crate::executor::{Attempt, AttemptResult, Extras, Failure, InputSource, Process, SharedTree, process};
-use crate::job_logs::{AttemptLog, Stream};
-use crate::running_attempts::{Cause, Key};
+use crate::files::job_logs::{AttemptLog, Stream};
 
 /// A process lives this much longer than its first job may take. It gets no job that could outlast that.
 const LIFE: Duration = Duration::from_secs(3_600);

@@ -22,9 +22,9 @@ use tracing::debug;
 
 use super::KeepWarm;
 use super::kept::{IDLE_POLL, Kept};
+use crate::attempts::running_attempts::Key;
 use crate::executor::{Attempt, Failure, SharedTree, procfs};
-use crate::running_attempts::Key;
-use crate::status::KeptProcess;
+use crate::owner::status::KeptProcess;
 
 /// What the owner allows.
 #[derive(Clone, Copy, Debug, Default)]

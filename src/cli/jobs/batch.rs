@@ -1,0 +1,213 @@
+//! Reads the members of a batch, for `job wait`, `job result` and the options that name parents by a tag.
+//!
+//! Invariants
+//!
+//! * The members are those of one update, also if another one finishes while they are listed.
+//! * A batch that is known to be unfinished, outdated or incomplete is an error, whose hint names the repair.
+//! * If the cluster cannot know whether the batch is complete, there is a warning.
+
+use std::collections::BTreeSet;
+
+use ciro_domain::batches::{Entry, digest_of};
+use ciro_domain::plural::counted;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::job_list::{self, Fields};
+use crate::connection::client::{Client, fresh, job_path};
+use crate::error::{Failure, Kind, printable};
+use crate::money::coverage::Coverage;
+use crate::terminal::output::say;
+
+/// Names that one message lists.
+const NAMED_MAX: usize = 20;
+
+/// The result of one client's last update. See `GET /batches`.
+#[derive(Deserialize)]
+pub(crate) struct List {
+    client: Option<String>,
+    is_own: bool,
+    revision: u64,
+    updated_at: String,
+    is_unfinished: bool,
+    members: usize,
+    missing: usize,
+    missing_names: Vec<String>,
+    former_names: Vec<String>,
+}
+
+/// The lists of a tag. `None` below feature level 7.
+pub(crate) struct Lists(Option<Vec<List>>);
+
+pub(crate) struct Batch {
+    tag: String,
+    /// In the order of their submission.
+    pub members: Vec<Value>,
+    /// The jobs that have left it.
+    pub former: Vec<Value>,
+    lists: Lists,
+}
+
+impl Lists {
+    pub async fn of(client: &Client, tag: &str) -> Result<Self, Failure> {
+        let mut body = match client.call(&fresh("/batches").query("tag", tag).final_on("operation_not_available")).await
+        {
+            Err(old) if old.has_code("unknown_route") || old.has_code("operation_not_available") => {
+                return Ok(Self(None));
+            }
+            answer => answer?.body,
+        };
+        let lists = serde_json::from_value(body["batches"].take());
+        lists.map(|lists| Self(Some(lists))).map_err(|error| Failure::because("read the answer", &error))
+    }
+
+    /// The revision of the caller's list, or 0. `None` if the cluster keeps no lists.
+    pub fn revision(&self) -> Option<u64> {
+        self.0.as_ref().map(|lists| lists.iter().find(|list| list.is_own).map_or(0, |list| list.revision))
+    }
+
+    fn all(&self) -> &[List] {
+        self.0.as_deref().unwrap_or_default()
+    }
+
+    fn revisions(&self) -> Vec<u64> {
+        self.all().iter().map(|list| list.revision).collect()
+    }
+}
+
+/// The name of a member's output.
+pub(crate) fn name_of(job: &Value) -> Option<&str> {
+    job["in_batch"]["name"].as_str().or(job["name"].as_str()).filter(|name| !name.is_empty())
+}
+
+/// For a parent that is named by itself. That may be meant, so it is no error.
+pub(crate) async fn warn_if_stale(client: &Client, id: &str) {
+    let Ok(job) = client.call(&fresh(&job_path(id))).await else { return };
+    let Some(tag) = job.body["tags"][0].as_str() else { return };
+    let Ok(list) = client.call(&fresh("/jobs").query("tag", tag).query("id", id)).await else { return };
+    let member = &list.body["jobs"][0];
+    let outdated =
+        member["in_batch"]["outdated"].as_str().map(|why| format!("is outdated, because {}", printable(why)));
+    if let Some(what) = outdated.or((member["replaced"] == true).then(|| "has left its batch".to_owned())) {
+        say(&format!("warning: the parent {id} {what}. For a current one, first update the batch {tag:?}"));
+    }
+}
+
+/// The first of these names, for a message.
+pub(crate) fn first_names(names: &[impl AsRef<str>], count: usize) -> String {
+    let shown: Vec<String> = names.iter().take(NAMED_MAX).map(|name| printable(name.as_ref())).collect();
+    let more = if count > shown.len() { format!(" and {} more", count - shown.len()) } else { String::new() };
+    shown.join(", ") + &more
+}
+
+impl Batch {
+    /// The lists are read last, so they know of each member that was removed meanwhile.
+    pub async fn read(client: &Client, tag: &str, fields: Fields) -> Result<Self, Failure> {
+        let mut before = Lists::of(client, tag).await?;
+        loop {
+            let jobs = job_list::filtered(client, ("tag", tag), ("state", "all"), fields).await?;
+            let lists = Lists::of(client, tag).await?;
+            if lists.revisions() == before.revisions() {
+                let (former, members) = jobs.into_iter().partition(|job| job["replaced"] == true);
+                return Ok(Self { tag: tag.to_owned(), members, former, lists });
+            }
+            before = lists;
+        }
+    }
+
+    /// Whether the tag names no batch at all.
+    pub fn is_unknown(&self) -> bool {
+        self.members.is_empty() && self.lists.all().is_empty()
+    }
+
+    /// Makes all the checks below.
+    pub async fn whole(self, client: &Client) -> Result<Self, Failure> {
+        self.ensure_current()?;
+        self.ensure_complete()?;
+        self.warn(client).await;
+        Ok(self)
+    }
+
+    /// Fails if an update has not finished, or a member is outdated.
+    pub fn ensure_current(&self) -> Result<(), Failure> {
+        if let Some(list) = self.lists.all().iter().find(|list| list.is_unfinished) {
+            let what = "is unfinished: an update still runs, or has ended early";
+            return Err(self.failure(list, what, "wait for that update, or repeat it"));
+        }
+        // A job may also have a wider tag, such as that of a project, which no update is meant for.
+        let is_own = |job: &Value| job["tags"][0] == *self.tag || job["in_batch"]["name"].is_string();
+        let Some(sentence) = self.outdated(is_own) else { return Ok(()) };
+        let hint = format!("update each outdated stage in its order, and last this one: {}", self.update_command());
+        Err(Failure::new(Kind::Refused, sentence).hint(hint))
+    }
+
+    /// `None` if none of the members that count is outdated.
+    fn outdated(&self, counts: impl Fn(&Value) -> bool) -> Option<String> {
+        let members = self.members.iter().filter(|job| counts(job));
+        let reasons: Vec<&str> = members.filter_map(|job| job["in_batch"]["outdated"].as_str()).collect();
+        let (jobs, why) = (counted(reasons.len(), "job"), printable(reasons.first()?));
+        Some(format!("the batch {:?} has {jobs} with outdated inputs, because {why}", self.tag))
+    }
+
+    /// Fails if retention has removed a member.
+    pub fn ensure_complete(&self) -> Result<(), Failure> {
+        if let Some(list) = self.lists.all().iter().find(|list| list.missing > 0) {
+            let names = first_names(&list.missing_names, list.missing);
+            let names = if list.missing_names.is_empty() { String::new() } else { format!(": {names}") };
+            let what =
+                format!("is incomplete: retention has removed {} of {}", list.missing, counted(list.members, "job"));
+            return Err(self.failure(list, &(what + &names), "to run only those again, repeat"));
+        }
+        match self.members.is_empty() {
+            true => Err(Failure::new(Kind::Refused, format!("no job has the tag {:?}", self.tag))),
+            false => Ok(()),
+        }
+    }
+
+    /// Says what may be wrong with a batch that has passed the checks.
+    pub async fn warn(&self, client: &Client) {
+        self.outdated(|_| true).inspect(|sentence| say(&format!("warning: {sentence}")));
+        // The cluster knows only the members that an update has chosen, and none that have joined after it.
+        let are_chosen = self.members.iter().all(|job| job["in_batch"]["name"].is_string());
+        let may_lack = |before: &String| !are_chosen || self.lists.all().iter().any(|list| list.updated_at < *before);
+        if let Some(before) = Coverage::of(client).await.ok().and_then(|it| it.on_nodes_since).filter(may_lack) {
+            say(&format!(
+                "warning: jobs that ended before {before} may have been removed, and are then missing from the batch \
+                 {:?}. The cluster knows only the members that `job submit --update` has chosen",
+                self.tag
+            ));
+        }
+    }
+
+    fn failure(&self, list: &List, what: &str, repair: &str) -> Failure {
+        let client = list.client.as_deref().filter(|_| !list.is_own);
+        let whose = client.map(|client| format!(" of the client {}", printable(client))).unwrap_or_default();
+        let failure = Failure::new(Kind::Refused, format!("the batch {:?}{whose} {what}", self.tag));
+        failure.hint(format!("{repair}: {}", self.update_command()))
+    }
+
+    fn update_command(&self) -> String {
+        format!("`job submit --update --tag {:?}`, with the batch's inputs and options", self.tag)
+    }
+
+    /// The names that only former members had, or that members had before an update.
+    pub fn former_names(&self) -> BTreeSet<&str> {
+        let listed = self.lists.all().iter().flat_map(|list| &list.former_names).map(String::as_str);
+        let of_jobs = self.former.iter().chain(&self.members).filter_map(|job| job["name"].as_str());
+        let current: BTreeSet<&str> = self.members.iter().filter_map(name_of).collect();
+        listed.chain(of_jobs).filter(|name| !current.contains(name)).collect()
+    }
+
+    /// The `stages` of a job that is made from this batch: those of its members, and the batch itself.
+    pub fn stages(&self) -> Vec<Value> {
+        let Some(revision) = self.lists.revision() else { return vec![] };
+        let entry = |job: &Value| {
+            Some(Entry { job: job["id"].as_str()?.parse().ok()?, name: name_of(job).unwrap_or_default().into() })
+        };
+        let mut entries: Vec<Entry> = self.members.iter().filter_map(entry).collect();
+        entries.sort_unstable();
+        let current = self.members.iter().filter(|job| job["in_batch"]["outdated"].is_null());
+        let earlier = current.filter_map(|job| job["in_batch"]["stages"].as_array()).flatten().cloned();
+        earlier.chain([json!({"tag": self.tag, "revision": revision, "members": digest_of(&entries)})]).collect()
+    }
+}

@@ -1,0 +1,199 @@
+//! Waits for a job to end, and turns its end into the result of the command.
+
+use std::convert::Infallible;
+use std::sync::Once;
+use std::time::{Duration, Instant};
+
+use ciro_base::clock;
+use ciro_domain::plural::counted_as;
+use futures::{StreamExt, stream};
+use serde_json::Value;
+
+use crate::connection::client::{Call, Client, job_path};
+use crate::error::{Failure, Kind, printable};
+use crate::terminal::output;
+use crate::terminal::output::say;
+use crate::terminal::terminal_text::indented;
+
+/// How long one request waits for a job to end. Then it is repeated.
+const WAIT_PER_REQUEST: Duration = Duration::from_secs(25);
+
+/// Pause before the first question why a job waits. It doubles up to the longest.
+const EXPLAIN_FIRST: Duration = Duration::from_secs(2);
+const EXPLAIN_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Jobs that are waited for at a time.
+const AT_ONCE: usize = 32;
+
+pub(crate) const STATES: &[&str] =
+    &["pending", "assigned", "running", "completed", "failed", "cancelled", "active", "all"];
+
+/// A time limit that starts once for all jobs together.
+#[derive(Clone, Copy)]
+pub(crate) struct Limit {
+    total: Duration,
+    give_up: Instant,
+}
+
+impl Limit {
+    pub(crate) fn new(total: Duration) -> Self {
+        Self { total, give_up: clock::instant() + total }
+    }
+
+    /// A limit that no command reaches.
+    pub(crate) fn none() -> Self {
+        Self::new(Duration::from_secs(u32::MAX.into()))
+    }
+
+    fn left(self) -> Duration {
+        self.give_up.saturating_duration_since(clock::instant())
+    }
+}
+
+/// Waits until the job has ended. `seen` is a log index that the answer must include.
+///
+/// # Errors
+///
+/// Also if `limit` passes first, with [`Kind::Timeout`].
+pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Limit) -> Result<Value, Failure> {
+    loop {
+        let left = limit.left();
+        // The request takes whole seconds: at least one while there is time left, then 0 for a last check.
+        let held = if left.is_zero() { 0 } else { left.min(WAIT_PER_REQUEST).as_secs().max(1) };
+        let call = Call::get(job_path(id)).query("wait", "terminal").query("timeout_secs", held);
+        let call = match seen {
+            Some(index) => call.query("min_index", index),
+            None => call.query("consistency", "linearizable"),
+        };
+        let answer = client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await?;
+        super::checkpoint_warnings::warn(id, &answer.body);
+        if is_final(&answer.body) {
+            return Ok(answer.body);
+        }
+        if limit.left().is_zero() {
+            let state = output::cell(&answer.body["state"]);
+            let message = format!("job {id} is still {state} after {} s", limit.total.as_secs());
+            return Err(Failure::new(Kind::Timeout, message).hint(format!(
+                "`ciro-coordinator job explain {id}` shows the reason; `job wait {id}` continues waiting"
+            )));
+        }
+    }
+}
+
+/// Prints why a job waits, for example because no worker runs its type, and again whenever that changes. Never returns.
+pub(crate) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infallible {
+    let Some(id) = id else { return std::future::pending().await };
+    let (mut said, mut pause) = (String::new(), EXPLAIN_FIRST);
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(EXPLAIN_PAUSE_MAX);
+        let Ok(answer) = client.call(&Call::get(format!("{}/explain", job_path(id)))).await else { continue };
+        super::checkpoint_warnings::warn(id, &answer.body);
+        if let (Some(reason), Some(detail)) = (answer.body["reason"].as_str(), answer.body["detail"].as_str())
+            && !STATES.contains(&reason)
+            && said != detail
+        {
+            let shown = crate::money::amounts::in_reason(reason, detail);
+            say(&format!("job {id} waits: {}", printable(&shown)));
+            detail.clone_into(&mut said);
+        }
+    }
+}
+
+pub(crate) fn is_final(job: &Value) -> bool {
+    matches!(job["state"].as_str(), Some("completed" | "failed" | "cancelled"))
+}
+
+/// Names the jobs whose outputs are not safe from the end of their workers.
+fn warn_of_unstored(jobs: &[Value]) {
+    let unstored: Vec<&Value> = jobs.iter().filter(|job| job["output_stored"] == false).collect();
+    let Some(first) = unstored.first() else { return };
+    let others = if unstored.len() > 1 { format!(" and of {} more", unstored.len() - 1) } else { String::new() };
+    say(&format!(
+        "warning: the cluster does not store the output of job {}{others}. Only the worker has it, so fetch it soon",
+        output::cell(&first["id"])
+    ));
+}
+
+/// Says once for each command that a job has paid for far more time than it used, and what helps.
+pub(crate) fn warn_of_unused_time(jobs: &[Value]) {
+    static WARNING: Once = Once::new();
+    let Some((job, paid_ms)) = jobs.iter().find_map(|job| Some((job, job["paid_for_ms"].as_u64()?))) else { return };
+    WARNING.call_once(|| {
+        say(&format!(
+            "warning: job {} has paid for its whole timeout of {}, at least ten times its run time. To pay less, use \
+             --metered, a shorter --timeout, or workers with price.charge_time_used",
+            output::cell(&job["id"]),
+            output::duration(paid_ms / 1_000)
+        ));
+    });
+}
+
+fn warn_of_raised_calls(jobs: &[Value]) {
+    let Some(first) = jobs.iter().find(|job| job["raised_calls"].is_u64()) else { return };
+    let calls: u64 = jobs.iter().filter_map(|job| job["raised_calls"].as_u64()).sum();
+    let calls = counted_as(usize::try_from(calls).unwrap_or(usize::MAX), "call has", "calls have");
+    say(&format!("warning: {calls} raised an exception; `job logs {}` shows one", output::cell(&first["id"])));
+}
+
+/// Returns an error unless every job completed.
+pub(crate) fn judge(jobs: &[Value]) -> Result<(), Failure> {
+    warn_of_unstored(jobs);
+    warn_of_unused_time(jobs);
+    crate::submit::timeout_risk::warning(jobs).inspect(|warning| say(warning));
+    jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&output::cell(&job["id"]), job));
+    warn_of_raised_calls(jobs);
+    let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
+    if unchecked > 0 {
+        say(&format!(
+            "warning: {} not repeatable: use --check-with",
+            counted_as(
+                unchecked,
+                "result is not checked, because its job is",
+                "results are not checked, because their jobs are"
+            )
+        ));
+    }
+    let bad: Vec<&Value> = jobs.iter().filter(|job| job["state"] != "completed").collect();
+    match bad.as_slice() {
+        [] => Ok(()),
+        [job] => {
+            let error = |key: &str| job["error"][key].as_str().filter(|text| !text.is_empty());
+            let (id, state) = (output::cell(&job["id"]), output::cell(&job["state"]));
+            // The detail of a timeout begins with "after".
+            let cause = if error("code") == Some("timeout") && error("detail").is_some() { "timeout " } else { "" };
+            let why =
+                error("detail").or(error("code")).map(|why| format!(": {cause}{}", indented(why))).unwrap_or_default();
+            Err(Failure::new(Kind::JobFailed, format!("job {id} {state}{why}")))
+        }
+        many => {
+            let of_batch = many.iter().find(|job| job["error"]["code"] == ciro_domain::check::NOT_REPEATABLE);
+            let why = of_batch.map(|job| format!(": {}", output::cell(&job["error"]["detail"]))).unwrap_or_default();
+            Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete{why}", many.len(), jobs.len())))
+        }
+    }
+}
+
+/// Waits for jobs in parallel, and returns them in the given order.
+pub(crate) async fn wait_for(
+    client: &Client,
+    jobs: Vec<(String, Option<u64>)>,
+    limit: Limit,
+) -> Vec<Result<Value, Failure>> {
+    let bar = output::progress(jobs.len() as u64, "waiting");
+    let first = (jobs.len() == 1).then(|| jobs.first().map(|(id, _)| id.clone())).flatten();
+    let waits = stream::iter(jobs).map(|(id, seen)| {
+        let bar = bar.clone();
+        async move {
+            let ended = wait(client, &id, seen, limit).await;
+            bar.inc(1);
+            ended
+        }
+    });
+    let ended = tokio::select! {
+        ended = waits.buffered(AT_ONCE).collect() => ended,
+        never = say_why_it_waits(client, first.as_deref()) => match never {},
+    };
+    bar.finish_and_clear();
+    ended
+}

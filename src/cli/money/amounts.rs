@@ -1,0 +1,69 @@
+//! Amounts in tokens, such as `0.138 STRK`, for terminals. JSON and pipes always get plain integers.
+
+use std::io::IsTerminal;
+use std::sync::OnceLock;
+
+use ciro_domain::Price;
+use ciro_domain::currency::{self, Currency};
+use serde_json::Value;
+
+/// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
+const FIELDS: [&str; 25] = [
+    "price",
+    "hourly_part",
+    "input_price",
+    "output_price",
+    "max_price",
+    "owed",
+    "expected_bill",
+    "scored_bill",
+    "owed_per_job",
+    "paid",
+    "amount",
+    "cost",
+    "start",
+    "step",
+    "available",
+    "reserved",
+    "spent",
+    "withdrawing",
+    "min_deposit",
+    "min_payout",
+    "unspent",
+    "due",
+    "unassigned",
+    "missing",
+    "excess",
+];
+
+/// Set by the commands that show amounts, if they have a terminal.
+static CURRENCY: OnceLock<Currency> = OnceLock::new();
+
+pub(crate) fn set_currency(currency: Currency) {
+    CURRENCY.get_or_init(|| currency);
+}
+
+/// An amount as it is written to `stream`.
+pub(crate) fn show(amount: Price, stream: &impl IsTerminal) -> String {
+    currency::show(amount, CURRENCY.get().filter(|_| stream.is_terminal()))
+}
+
+/// A text for standard output in which every word that is a whole number is an amount.
+pub(crate) fn in_text(text: &str) -> String {
+    let word = |word: &str| {
+        let (digits, rest) = word.split_at(word.trim_end_matches([' ', ',', ';', '.']).len());
+        digits.parse().map_or_else(|_| word.to_owned(), |amount| show(amount, &std::io::stdout()) + rest)
+    };
+    text.split_inclusive(' ').map(word).collect()
+}
+
+/// The text of the reason for which a job waits. Only some reasons have no other numbers than amounts.
+pub(crate) fn in_reason(reason: &str, text: &str) -> String {
+    if ["price_too_low", "balance_low"].contains(&reason) { in_text(text) } else { text.to_owned() }
+}
+
+/// The value at a dotted path for standard output, if it is an amount.
+pub(crate) fn of_field(path: &str, value: &Value) -> Option<String> {
+    CURRENCY.get().and(path.rsplit('.').next()).filter(|name| FIELDS.contains(name))?;
+    Some(show(value.as_str()?.parse().ok()?, &std::io::stdout()))
+}

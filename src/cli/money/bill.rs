@@ -1,0 +1,139 @@
+//! Adds up what jobs owe, including the checks of their results. It needs no right beyond seeing the jobs.
+
+use std::collections::HashSet;
+use std::io::IsTerminal;
+
+use ciro_domain::Price;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::amounts;
+use crate::connection::client::{Client, fresh};
+use crate::connection::pages::pages;
+use crate::error::Failure;
+use crate::jobs::wait::is_final;
+use crate::terminal::output::counted;
+
+/// The fields of a job that a bill reads, besides those in a list of jobs.
+pub(crate) const FIELDS: [&str; 8] =
+    ["owed", "tokens", "check", "check_of", "shares", "runs", "save_every_secs", "worker_name"];
+
+#[derive(Serialize)]
+pub(crate) struct Bill {
+    /// Jobs that have ended, without checks.
+    jobs: usize,
+    /// For these jobs and for all checks.
+    owed: Price,
+    checks: usize,
+    owed_for_checks: Price,
+    unfinished_jobs: usize,
+    /// The bids of the unfinished jobs that have a worker.
+    awarded: Price,
+    /// Of the requests to models among these jobs and checks.
+    input_tokens: u64,
+    output_tokens: u64,
+}
+
+impl Bill {
+    pub async fn of(jobs: &[Value], client: &Client) -> Result<Self, Failure> {
+        let checks = checks_of(jobs, client, ("state", "all")).await?;
+        Ok(Self::sum(&distinct(jobs, &checks)))
+    }
+
+    /// `all` has each job and each check once.
+    pub fn sum(all: &[&Value]) -> Self {
+        let (ended, unfinished): (Vec<&Value>, Vec<&Value>) = all.iter().copied().partition(|job| is_final(job));
+        let checks = ended.iter().copied().filter(|job| job["check_of"].is_string());
+        let tokens = |side: &str| ended.iter().filter_map(|job| job["tokens"][side].as_u64()).sum();
+        Self {
+            input_tokens: tokens("input"),
+            output_tokens: tokens("output"),
+            jobs: ended.len() - checks.clone().count(),
+            owed: ended.iter().copied().filter_map(owed).sum(),
+            checks: checks.clone().count(),
+            owed_for_checks: checks.filter_map(owed).sum(),
+            unfinished_jobs: unfinished.len(),
+            awarded: unfinished.iter().filter_map(|job| amount(&job["price"])).sum(),
+        }
+    }
+
+    /// One line for `stream`.
+    pub fn sentence(&self, stream: &impl IsTerminal) -> String {
+        let [owed, for_checks, awarded] =
+            [self.owed, self.owed_for_checks, self.awarded].map(|amount| amounts::show(amount, stream));
+        let mut text = format!("{owed} owed for {}", counted(self.jobs as u64, "job"));
+        if self.input_tokens + self.output_tokens > 0 {
+            text += &format!(" with {} in and {} out", counted(self.input_tokens, "token"), self.output_tokens);
+        }
+        if self.checks > 0 {
+            text += &format!(", including {for_checks} for {}", counted(self.checks as u64, "check"));
+        }
+        if self.unfinished_jobs > 0 {
+            text +=
+                &format!("; {}, with bids of {awarded} so far", counted(self.unfinished_jobs as u64, "unfinished job"));
+        }
+        text
+    }
+}
+
+/// Each of the jobs and checks once.
+pub(crate) fn distinct<'a>(jobs: &'a [Value], checks: &'a [Value]) -> Vec<&'a Value> {
+    let mut seen = HashSet::new();
+    jobs.iter().chain(checks).filter(|job| seen.insert(job["id"].as_str())).collect()
+}
+
+/// Checks have no tags, so they are found by the jobs that they checked. `list` is the parameter that chooses the list.
+pub(crate) async fn checks_of(jobs: &[Value], client: &Client, list: (&str, &str)) -> Result<Vec<Value>, Failure> {
+    let checked = jobs.iter().filter(|job| job["check"].is_object());
+    let Some(since) = checked.clone().filter_map(|job| job["submitted_at"].as_str()).min() else { return Ok(vec![]) };
+    let ids: HashSet<_> = checked.map(|job| job["id"].as_str()).collect();
+    let call = fresh("/jobs").query(list.0, list.1).query("checks", "true").query("since", since);
+    let mut checks = pages(client, &call, "jobs", usize::MAX).await?.items;
+    checks.retain(|check| ids.contains(&check["check_of"].as_str()));
+    Ok(checks)
+}
+
+/// Nodes of version 0.2.0 have no `owed`. There, a completed job owes its price.
+fn owed(job: &Value) -> Option<Price> {
+    amount(&job["owed"]).or_else(|| amount(&job["price"]).filter(|_| job["state"] == "completed"))
+}
+
+/// The amount that a job owes, if it has a bill.
+pub(crate) fn billed(job: &Value) -> Option<Price> {
+    owed(job).filter(|owed| owed.0 > 0 || job["state"] == "completed")
+}
+
+/// Prepares a job for a table, whose column `price` has the bid only until the job has ended.
+pub(crate) fn show_owed_as_price(job: &mut Value) {
+    let has_price = job["price"].is_string();
+    if let Some(owed) = owed(job).filter(|owed| owed.0 > 0 || has_price) {
+        job["price"] = owed.to_string().into();
+    }
+}
+
+pub(crate) fn amount(value: &Value) -> Option<Price> {
+    value.as_str()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_table_has_the_bid_until_the_job_has_ended_and_then_what_it_owes() {
+        let jobs = [
+            (json!({"state": "running", "price": "3600", "owed": null}), json!("3600")),
+            (json!({"state": "completed", "price": "3600", "owed": "2"}), json!("2")),
+            (json!({"state": "cancelled", "price": "3600", "owed": "0"}), json!("0")),
+            (json!({"state": "failed", "price": null, "owed": "9"}), json!("9")),
+            (json!({"state": "failed", "price": null, "owed": "0"}), json!(null)),
+            (json!({"state": "completed", "price": "7"}), json!("7")),
+        ];
+        for (mut job, shown) in jobs {
+            show_owed_as_price(&mut job);
+            assert_eq!(job["price"], shown, "{job}");
+        }
+    }
+}

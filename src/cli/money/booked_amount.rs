@@ -1,0 +1,58 @@
+//! Amounts for balances and payouts. A mistake in one is money, so `1.000EUR` is not taken for one euro.
+
+use std::str::FromStr;
+
+use ciro_domain::Price;
+use ciro_domain::currency::{Amount, Currency, NotAnAmount};
+
+use crate::error::Failure;
+
+#[derive(Clone, Debug)]
+pub struct BookedAmount {
+    amount: Amount,
+    /// The digits before and after the point, if that may separate thousands.
+    groups: Option<(String, String)>,
+}
+
+impl FromStr for BookedAmount {
+    type Err = NotAnAmount;
+
+    fn from_str(text: &str) -> Result<Self, NotAnAmount> {
+        let number = text.trim().split(|letter: char| !letter.is_ascii_digit() && letter != '.').next();
+        let groups = number.and_then(|number| number.split_once('.'));
+        let groups = groups.filter(|(whole, rest)| rest.len() == 3 && !whole.trim_start_matches('0').is_empty());
+        Ok(Self { amount: text.parse()?, groups: groups.map(|(whole, rest)| (whole.to_owned(), rest.to_owned())) })
+    }
+}
+
+impl BookedAmount {
+    /// The amount in the smallest unit. `name` is for errors.
+    pub(crate) fn resolve(&self, name: &str, currency: Option<&Currency>) -> Result<Price, Failure> {
+        if let Some(((whole, rest), currency)) = self.groups.as_ref().zip(currency.filter(|it| it.decimals() < 3)) {
+            let symbol = currency.symbol();
+            let message = format!("{name}: {whole}.{rest} is ambiguous, because the unit is {}", currency.describe());
+            return Err(
+                Failure::usage(message).hint(format!("write {whole}{rest}{symbol} for thousands, or fewer decimals"))
+            );
+        }
+        self.amount.resolve(currency).map_err(|problem| Failure::usage(format!("{name}: {problem}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_point_before_three_digits_is_ambiguous_unless_the_unit_has_so_many_decimals() {
+        let read = |text: &str, decimals| {
+            let amount: BookedAmount = text.parse().ok()?;
+            Some(amount.resolve("amount", Currency::new("EUR", decimals).as_ref()).ok()?.0)
+        };
+        for text in ["1.000EUR", " 12.500 eur", "1.000", "1,000EUR", "1.000.000EUR"] {
+            assert_eq!([read(text, 0), read(text, 2)], [None, None], "{text}");
+        }
+        let amounts = [read("1.000EUR", 3), read("1.00EUR", 2), read("0.500EUR", 2), read("1000EUR", 2)];
+        assert_eq!(amounts, [1_000, 100, 50, 100_000].map(Some));
+    }
+}

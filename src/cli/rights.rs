@@ -1,0 +1,9 @@
+//! The commands that decide which people and workers may take part, and show who did what.
+
+pub(crate) mod access;
+pub(crate) mod admission;
+pub(crate) mod audit;
+pub(crate) mod invite;
+pub(crate) mod token;
+pub(crate) mod trust;
+pub(crate) mod uninvite;

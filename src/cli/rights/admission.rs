@@ -1,0 +1,94 @@
+//! `worker admission|invite|admit|dismiss`: which workers may take part.
+
+use serde_json::{Value, json};
+
+use crate::Remote;
+use crate::cluster::members::seconds;
+use crate::connection::client::{Call, Client, segment};
+use crate::error::Failure;
+use crate::terminal::output;
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Show which workers may take part, or open or close the cluster for unknown ones
+    Admission {
+        /// open: every worker may take part; closed: only admitted ones. Closing admits all workers that are registered
+        /// and neither banned nor drained
+        #[arg(value_parser = ["open", "closed"])]
+        state: Option<String>,
+    },
+    /// Create an invitation: prints a secret with which one worker is admitted
+    Invite {
+        /// How long the invitation is valid: a number and s, m, h or d
+        #[arg(long = "expires", alias = "valid", value_name = "DURATION", default_value = "1h", value_parser = seconds)]
+        valid: u64,
+        /// The worker also becomes trusted, in an open cluster too
+        #[arg(long)]
+        trusted: bool,
+    },
+    /// Admit a worker to a closed cluster
+    Admit {
+        /// The worker's peer id, which its log names
+        id: String,
+    },
+    /// Take a worker off the list of admitted ones. In a closed cluster, it may not take part any more
+    Dismiss {
+        /// The worker's peer id
+        id: String,
+    },
+}
+
+pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(), Failure> {
+    let path = |id: &str| format!("/admission/workers/{}", segment(id));
+    match command {
+        Command::Admission { state } => {
+            let call = match state {
+                Some(state) => Call::post("/admission").body(json!({ "closed": state == "closed" })).idempotent(),
+                None => Call::get("/admission"),
+            };
+            show(&client.call(&call).await?.body, remote)
+        }
+        Command::Invite { valid, trusted } => {
+            let body =
+                if trusted { json!({ "ttl_secs": valid, "trusted": true }) } else { json!({ "ttl_secs": valid }) };
+            // Nobody has the secret of an invitation whose answer was lost, so making another one is safe.
+            let call = Call::post("/admission/invitations").body(body).idempotent();
+            let answer = client.call(&call).await?.body;
+            if remote.json {
+                return output::json(&answer);
+            }
+            output::line(answer["invitation"].as_str().unwrap_or_default())
+        }
+        Command::Admit { id } => client.call(&Call::post(path(&id)).idempotent()).await.map(drop),
+        Command::Dismiss { id } => {
+            let id = crate::connection::names::worker(client, &id).await?;
+            let admission = client.call(&Call::get("/admission")).await;
+            client.call(&Call::delete(path(&id))).await?;
+            if admission.is_ok_and(|answer| answer.body["closed"] == false) {
+                output::say(&format!(
+                    "the cluster is open, so this has no effect now: `worker block {id}` keeps it out"
+                ));
+            }
+            Ok(())
+        }
+    }
+}
+
+fn show(admission: &Value, remote: &Remote) -> Result<(), Failure> {
+    if remote.json {
+        return output::json(admission);
+    }
+    let workers = admission["workers"].as_array().map(Vec::as_slice).unwrap_or_default();
+    output::line(&headline(admission["closed"] == true, workers.len()))?;
+    workers.iter().try_for_each(|worker| output::line(&output::cell(worker)))
+}
+
+fn headline(is_closed: bool, admitted: usize) -> String {
+    match (is_closed, admitted) {
+        (true, 0) => "closed: no worker may take part".to_owned(),
+        (true, 1) => "closed: only this worker may take part".to_owned(),
+        (true, _) => format!("closed: only these {admitted} workers may take part"),
+        (false, 0) => "open: every worker may take part".to_owned(),
+        (false, _) => format!("open: every worker may take part; {admitted} would be admitted to a closed cluster"),
+    }
+}

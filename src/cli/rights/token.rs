@@ -1,0 +1,214 @@
+//! `token …`: create, list, rotate, renew and revoke tokens.
+
+use ciro_base::text_input::parse_duration;
+use ciro_domain::currency::Amount;
+use serde_json::{Value, json};
+
+use crate::Remote;
+use crate::cluster::members::{rows, seconds};
+use crate::connection::client::{Call, Client, fresh, segment};
+use crate::error::{Failure, Kind, printable};
+use crate::money::currency;
+use crate::terminal::output;
+use crate::terminal::output::say;
+use crate::terminal::suggested::Suggested;
+
+const RIGHTS: &[&str] = &["metrics", "read", "operate", "admin", "submit", "spend"];
+
+const COLUMNS: &[(&str, &str)] = &[
+    ("id", "id"),
+    ("name", "name"),
+    ("state", "state"),
+    ("rights", "rights"),
+    ("client", "client"),
+    ("expires", "expires_at"),
+];
+
+const CREATE_HELP: &str = "\
+Rights: metrics, read, operate and admin each include those before it. submit lets a client's program \
+submit jobs, and see and cancel its own; spend lets the cluster pay for their settlement. admin includes all.
+
+Examples:
+  ciro-coordinator --local token create --name ops --can admin > ops.token
+  ciro-coordinator token create --name shop --can submit --expires 90d";
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Create a token. Standard output gets only the token, which is not shown again
+    Create(CreateArgs),
+    /// List tokens, without their secrets; expired and revoked ones are listed for 30 days
+    List,
+    /// Show a token, without its secret
+    #[command(name = "get", alias = "show")]
+    Show {
+        /// The token's id, as shown by `token list`
+        id: String,
+    },
+    /// Give a token a new secret, with the same end. Standard output gets only the new token, which is not shown again
+    Rotate {
+        /// The token's id, as shown by `token list`
+        id: String,
+        /// How long the old secret stays valid: a number and s, m, h or d
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = overlap)]
+        grace: u64,
+    },
+    /// Extend a token, also an expired one. It keeps its secret and its terms
+    Renew {
+        /// The token's id, as shown by `token list`
+        id: String,
+        /// How long it is valid from now on: a number and s, m, h or d, or never. By default a year. A later end stays
+        #[arg(long, value_name = "DURATION", value_parser = validity)]
+        expires: Option<u64>,
+    },
+    /// Revoke a token: within a second, no node accepts it any more
+    Revoke {
+        /// The token's id, as shown by `token list`
+        id: String,
+        /// Also if it is the last token with the right admin
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+#[command(after_help = CREATE_HELP)]
+pub struct CreateArgs {
+    /// Who will use the token; for lists and the audit
+    #[arg(long)]
+    name: String,
+    /// The token's rights; separate several by commas
+    #[arg(long, value_name = "RIGHTS", required = true, value_delimiter = ',', value_parser = Suggested(RIGHTS))]
+    can: Vec<String>,
+    /// The client that the token's jobs belong to. Tokens of one client see each other's jobs. By default the name
+    #[arg(long)]
+    client: Option<String>,
+    /// On-chain accounts that jobs may name as their payer, separated by commas; any: all
+    #[arg(long, value_name = "ACCOUNTS", value_delimiter = ',')]
+    charge: Vec<String>,
+    /// How long the token is valid: a number and s, m, h or d, or never. By default a year
+    #[arg(long, value_name = "DURATION", value_parser = validity)]
+    expires: Option<u64>,
+    /// Most requests per second on each node. By default there is no limit
+    #[arg(long, value_name = "NUMBER")]
+    rate: Option<u32>,
+    /// All jobs of the token run only on trusted workers
+    #[arg(long)]
+    only_trusted: bool,
+    /// All jobs of the token are paid from its client's balance
+    #[arg(long)]
+    prepaid: bool,
+    /// With --prepaid: the highest price of jobs that name none, such as 0.5STRK
+    #[arg(long, value_name = "AMOUNT", requires = "prepaid")]
+    max_price: Option<Amount>,
+}
+
+/// Parses a duration to seconds. 0 stands for `never`.
+fn validity(text: &str) -> Result<u64, String> {
+    if text == "never" { Ok(0) } else { seconds(text).map_err(|wrong| format!("{wrong}, or never")) }
+}
+
+/// Parses a duration to seconds. With 0, the old secret ends at once.
+fn overlap(text: &str) -> Result<u64, String> {
+    parse_duration(text, 1_000).ok_or_else(|| "expected a number and s, m, h or d, e.g. 24h or 0s".to_owned())
+}
+
+pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
+    let client = remote.client()?;
+    let path = |id: &str| format!("/tokens/{}", segment(id_of(id)));
+    match command {
+        Command::Create(args) => {
+            let mut body = json!({
+                "name": args.name, "rights": args.can, "client": args.client, "accounts": args.charge,
+                "rate": args.rate, "ttl_secs": args.expires,
+            });
+            // Nodes of earlier versions refuse these fields.
+            if args.only_trusted {
+                body["only_trusted"] = true.into();
+            }
+            if args.prepaid {
+                body["prepaid"] = true.into();
+            }
+            if let Some(amount) = &args.max_price {
+                body["max_price"] = currency::units("--max-price", amount, &client).await?.into();
+            }
+            issue(&client, &Call::post("/tokens").body(body), remote).await
+        }
+        Command::List => rows(&client, &fresh("/tokens"), "tokens", COLUMNS, remote).await,
+        Command::Show { id } => show(&client, id_of(&id), remote).await,
+        Command::Rotate { id, grace } => {
+            let call = Call::post(format!("{}/rotate", path(&id))).body(json!({ "grace_secs": grace }));
+            issue(&client, &call, remote).await
+        }
+        Command::Renew { id, expires } => {
+            let call = Call::post(format!("{}/renew", path(&id))).body(json!({ "ttl_secs": expires })).idempotent();
+            let token = client.call(&call).await?.body;
+            if remote.json { output::json(&token) } else { output::line(&described(&token)) }
+        }
+        Command::Revoke { id, force } => {
+            let call = Call::delete(path(&id));
+            client.call(&if force { call.query("force", true) } else { call }).await.map(drop)
+        }
+    }
+}
+
+/// The id in a whole token, in case somebody names that instead. Its secret must not get into a URL, because nodes log
+/// those.
+fn id_of(text: &str) -> &str {
+    text.strip_prefix("ciro_t_").map_or(text, |rest| rest.split('_').next().unwrap_or(rest))
+}
+
+/// Requests a new secret, and prints it.
+async fn issue(client: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {
+    let answer = client.call(call).await?.body;
+    if remote.json {
+        return output::json(&answer);
+    }
+    output::line(answer["secret"].as_str().unwrap_or_default())?;
+    say(&described(&answer["token"]));
+    say("The token is not shown again. Keep it in a file that only its user can read, and name that file with \
+         --token-file or CIRO_TOKEN_FILE.");
+    if let Some(url) = answer["urls"][0].as_str() {
+        say(&format!("Or paste it into: ciro-coordinator login {}", printable(url)));
+        super::invite::warn_of_loopback(&answer["urls"]);
+    }
+    Ok(())
+}
+
+fn described(token: &Value) -> String {
+    let field = |key: &str| output::cell(&token[key]);
+    let end = if token["expires_at"].is_null() { "never".to_owned() } else { field("expires_at") };
+    format!("Token {} for {}. Rights: {}. Expires: {end}.", field("id"), field("name"), field("rights"))
+}
+
+async fn show(client: &Client, id: &str, remote: &Remote) -> Result<(), Failure> {
+    let answer = client.call(&fresh("/tokens")).await?.body;
+    let found = answer["tokens"].as_array().into_iter().flatten().find(|token| token["id"] == id);
+    let unknown = || Failure::new(Kind::Refused, format!("there is no token {id:?}"));
+    let token = found.ok_or_else(|| unknown().hint("`token list` shows the ids"))?;
+    if remote.json { output::json(token) } else { output::thing(token) }
+}
+
+#[cfg(test)]
+mod tests {
+    use ciro_domain::access::Right;
+
+    use super::*;
+
+    #[test]
+    fn every_right_is_suggested() {
+        assert_eq!(Right::ALL.map(Right::as_str), RIGHTS);
+    }
+
+    #[test]
+    fn a_token_may_last_for_ever_and_an_old_secret_may_end_at_once() {
+        assert_eq!(["90d", "never"].map(|text| validity(text).unwrap()), [7_776_000, 0]);
+        assert_eq!(["24h", "0s"].map(|text| overlap(text).unwrap()), [86_400, 0]);
+        assert!(validity("0d").is_err() && validity("Never?").is_err() && overlap("1").is_err());
+    }
+
+    #[test]
+    fn a_new_token_is_described_without_its_secret() {
+        let token = json!({"id": "7Hx", "name": "ci", "rights": ["submit", "read"], "expires_at": null});
+        assert_eq!(described(&token), "Token 7Hx for ci. Rights: submit, read. Expires: never.");
+    }
+}

@@ -1,0 +1,231 @@
+//! The results of submissions, and how they are shown.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_domain::plural::{counted, counted_as};
+use serde_json::{Value, json};
+
+use super::submission_log::SubmissionLog;
+use crate::Remote;
+use crate::connection::client::{Client, fresh, job_path};
+use crate::error::{Failure, Kind};
+use crate::jobs::wait;
+use crate::money::bill;
+use crate::terminal::output;
+
+/// Maximum size of an output that is shown with its job, in bytes.
+const SHOWN_MAX: usize = 4 << 10;
+
+/// The fields of an ended job that are shown with its output, unless they are null. `job get` shows all.
+const SUMMARY: [&str; 7] = ["id", "type", "state", "worker_id", "price", "attempt", "error"];
+
+/// The result of one submission.
+pub(crate) struct Outcome {
+    name: String,
+    key: String,
+    /// The latest known state of the job, if it was accepted.
+    pub job: Option<Value>,
+    /// Why the job was not accepted, or why the wait for its end failed.
+    failure: Option<Failure>,
+}
+
+impl Outcome {
+    pub fn of(name: String, key: String, submitted: Result<Value, Failure>) -> Self {
+        match submitted {
+            Ok(job) => Self { name, key, job: Some(job), failure: None },
+            Err(failure) if failure.doubtful => {
+                let hint = format!(
+                    "the job may have been accepted; repeat the command with --idempotency-key {key} to avoid a second \
+                     job"
+                );
+                Self { name, key, job: None, failure: Some(failure.hint(hint)) }
+            }
+            Err(failure) if failure.has_code("idempotency_conflict") => {
+                let hint = "use a new key, or run only what has changed in a batch: `job submit --update --tag TAG`";
+                Self { name, key, job: None, failure: Some(failure.hint(hint)) }
+            }
+            Err(failure) => Self { name, key, job: None, failure: Some(failure) },
+        }
+    }
+
+    /// The job, if it was accepted.
+    pub fn into_job(self) -> Result<Value, Failure> {
+        self.failure.map_or(Ok(self.job.unwrap_or_default()), Err)
+    }
+
+    /// Stores the result of waiting for an accepted job.
+    pub fn waited(&mut self, ended: Result<Value, Failure>) {
+        match ended {
+            Ok(job) => self.job = Some(job),
+            Err(failure) => self.failure = Some(failure),
+        }
+    }
+
+    /// The state to show if the job itself does not tell it.
+    fn state(&self, failure: &Failure) -> &'static str {
+        match failure.kind {
+            Kind::Timeout => "unfinished",
+            _ if failure.doubtful || self.job.is_some() => "unknown",
+            Kind::Refused | Kind::Usage => "refused",
+            _ => "not accepted",
+        }
+    }
+
+    fn row(&self) -> Value {
+        let mut job = self.job.clone().unwrap_or_else(|| json!({}));
+        let Some(failure) = &self.failure else {
+            return json!({ "input_name": self.name, "error": output::at(&job, "error.detail"), "job": job });
+        };
+        job["state"] = json!(self.state(failure));
+        let key = (self.job.is_none() && failure.doubtful).then_some(&self.key);
+        json!({ "input_name": self.name, "job": job, "error": failure.message, "idempotency_key": key })
+    }
+}
+
+/// A repeated submission gets the jobs of the first one, however they have ended.
+pub(crate) fn warn_of_ended(outcomes: &[Outcome]) {
+    let jobs = outcomes.iter().filter_map(|outcome| outcome.job.as_ref());
+    let ended = jobs.filter(|job| job["state"] == "failed" || job["state"] == "cancelled").count();
+    if ended > 0 {
+        output::say(&format!(
+            "warning: {} already failed or cancelled, and will not run again. For a batch, `job submit --update --tag \
+             TAG` runs such inputs",
+            counted_as(ended, "job is", "jobs are")
+        ));
+    }
+}
+
+/// Shows a single job: its id, or after a wait what became of it and its output.
+pub(crate) async fn show_one(
+    outcomes: Vec<Outcome>,
+    waited: bool,
+    client: &Client,
+    remote: &Remote,
+) -> Result<(), Failure> {
+    let Some(Outcome { job, failure, .. }) = outcomes.into_iter().next() else { return Ok(()) };
+    if let Some(job) = &job {
+        match remote.json {
+            true => output::json(job)?,
+            false if waited && failure.is_none() => {
+                output::thing(&summary(job))?;
+                show_output(client, job).await?;
+            }
+            false => output::line(&output::cell(&job["id"]))?,
+        }
+    }
+    match (failure, job) {
+        (Some(failure), _) => Err(failure),
+        (None, Some(job)) if waited => wait::judge(&[job]),
+        (None, _) => Ok(()),
+    }
+}
+
+fn summary(job: &Value) -> Value {
+    let owed = (job["owed"] != job["price"] && bill::billed(job).is_some()).then_some("owed");
+    let known = SUMMARY.into_iter().chain(owed).filter(|name| !job[*name].is_null());
+    known.map(|name| (name, job[name].clone())).collect()
+}
+
+/// Shows the output of a completed job if it is a short text, otherwise how to get it.
+async fn show_output(client: &Client, job: &Value) -> Result<(), Failure> {
+    let Some(id) = job["id"].as_str().filter(|_| job["state"] == "completed") else { return Ok(()) };
+    // The job is complete, so an error while showing its result does not count.
+    let Ok(result) = client.call(&fresh(&format!("{}/result", job_path(id)))).await else { return Ok(()) };
+    let bytes = result.body["output"].as_str().and_then(|text| BASE64.decode(text).ok());
+    match bytes.as_deref().map(shown) {
+        Some(Some(text)) => output::line(&format!("\noutput:\n{}", text.trim_end_matches('\n'))),
+        _ => output::line(&format!("\noutput: `ciro-coordinator job result {id}` prints it")),
+    }
+}
+
+/// The bytes as text, if a terminal can show them.
+fn shown(bytes: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(bytes).ok().filter(|text| text.len() <= SHOWN_MAX)?;
+    text.chars().all(|c| !crate::terminal::terminal_text::is_unsafe(c) || matches!(c, '\n' | '\t')).then_some(text)
+}
+
+pub(crate) fn show_many(
+    outcomes: &[Outcome],
+    waited: bool,
+    log: &SubmissionLog,
+    remote: &Remote,
+) -> Result<(), Failure> {
+    let mut rows: Vec<Value> = outcomes.iter().map(Outcome::row).collect();
+    if remote.json {
+        output::json(&json!({ "jobs": rows }))?;
+    } else {
+        rows.iter_mut().for_each(|row| bill::show_owed_as_price(&mut row["job"]));
+        output::list(&rows, &columns(waited, &rows))?;
+    }
+    let failures: Vec<&Failure> = outcomes.iter().filter_map(|outcome| outcome.failure.as_ref()).collect();
+    if let Some(first) = failures.first() {
+        let message = format!(
+            "{} of {} had errors; the first: {}",
+            failures.len(),
+            counted(outcomes.len(), "job"),
+            first.message
+        );
+        let hint = if first.doubtful { Some(log.repeat()) } else { first.hint.clone() };
+        return Err(Failure { message, hint, ..(*first).clone() });
+    }
+    let jobs: Vec<Value> = outcomes.iter().filter_map(|outcome| outcome.job.clone()).collect();
+    if waited { wait::judge(&jobs) } else { Ok(()) }
+}
+
+/// Without a wait, the table has only columns that can differ: errors, and the keys of jobs that may have been
+/// accepted.
+fn columns(waited: bool, rows: &[Value]) -> Vec<(&'static str, &'static str)> {
+    let any = |field: &str| rows.iter().any(|row| !row[field].is_null());
+    let mut columns = vec![("input", "input_name"), ("job", "job.id"), ("state", "job.state")];
+    if waited {
+        columns.extend([("worker", "job.worker_id"), ("price", "job.price"), ("attempt", "job.attempt")]);
+    }
+    if waited || any("error") {
+        columns.push(("error", "error"));
+    }
+    if any("idempotency_key") {
+        columns.push(("idempotency key", "idempotency_key"));
+    }
+    columns
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(submitted: Result<Value, Failure>) -> Outcome {
+        Outcome::of("a".to_owned(), "k-1".to_owned(), submitted)
+    }
+
+    #[test]
+    fn the_state_refused_is_shown_only_for_refused_jobs() {
+        let state = |outcome: &Outcome| outcome.row()["job"]["state"].clone();
+        assert_eq!(state(&outcome(Err(Failure::new(Kind::Refused, "no")))), "refused");
+        assert_eq!(state(&outcome(Err(Failure::new(Kind::Unreachable, "nobody")))), "not accepted");
+        let doubtful = outcome(Err(Failure::new(Kind::Unreachable, "no answer").doubtful()));
+        assert_eq!((state(&doubtful), &doubtful.row()["idempotency_key"]), (json!("unknown"), &json!("k-1")));
+        assert!(doubtful.failure.unwrap().hint.unwrap().ends_with("--idempotency-key k-1 to avoid a second job"));
+        for (kind, word) in [(Kind::Unreachable, "unknown"), (Kind::Refused, "unknown"), (Kind::Timeout, "unfinished")]
+        {
+            let mut accepted = outcome(Ok(json!({ "id": "j", "state": "pending" })));
+            accepted.waited(Err(Failure::new(kind, "x")));
+            assert_eq!(accepted.row()["job"], json!({ "id": "j", "state": word }), "the id is still shown");
+        }
+    }
+
+    #[test]
+    fn the_summary_of_a_job_has_its_state_and_error_only() {
+        let job = json!({
+            "id": "j", "state": "failed", "worker_id": null, "priority": 5, "requirements": {"min_ram_gb": 2},
+            "error": {"code": "exit", "detail": "exit code 3"},
+        });
+        let error = json!({"code": "exit", "detail": "exit code 3"});
+        assert_eq!(summary(&job), json!({"id": "j", "state": "failed", "error": error}));
+    }
+
+    #[test]
+    fn only_short_printable_outputs_are_shown() {
+        assert_eq!(shown(b"a\tb\n"), Some("a\tb\n"));
+        assert_eq!((shown(b"\x1b[2J"), shown(&[0xff]), shown(&[b'x'; SHOWN_MAX + 1])), (None, None, None));
+    }
+}

@@ -1,0 +1,107 @@
+//! Keeps the idempotency key of the last interrupted submission, so that the same command continues it.
+//!
+//! The next repetition takes the key away, and only within an hour. So a script that submits the same job again and
+//! again gets a new one each time.
+
+use std::ffi::OsString;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use ciro_base::files;
+use ciro_domain::{Digest, Timestamp};
+
+use super::files::Source;
+use crate::connection::login_file::user_file;
+
+/// The file, below the user's directory for the state of programs.
+const FILE: &str = "ciro-coordinator/interrupted";
+
+/// How long the key is kept, in milliseconds.
+const LASTS_MS: u64 = 3_600_000;
+
+/// The known part of a submission, in case it is interrupted.
+pub(crate) struct Unfinished {
+    path: PathBuf,
+    /// Digest of the command, its directory and its files.
+    command: String,
+}
+
+impl Unfinished {
+    /// `None` if this user has no directory for it.
+    pub fn of_this_command(sources: &[Source]) -> Option<Self> {
+        let nodes = std::env::var_os("CIRO_NODE").unwrap_or_default();
+        let directory = std::env::current_dir().ok()?.into_os_string();
+        let words = std::env::args_os().skip(1).chain([nodes, directory]);
+        let path = user_file(("XDG_STATE_HOME", ".local/state"), FILE, |name| std::env::var_os(name))?;
+        Some(Self { path, command: digest(words, sources) })
+    }
+
+    /// The key of this command, if it was the last to be interrupted. Only one process gets it.
+    pub fn take(&self, now: Timestamp) -> Option<String> {
+        let text = fs::read_to_string(&self.path).ok()?;
+        let mut words = text.split_whitespace();
+        let (command, at, key) = (words.next()?, words.next()?.parse().ok()?, words.next()?);
+        if command != self.command || now.since(Timestamp(at)) > LASTS_MS {
+            return None;
+        }
+        fs::remove_file(&self.path).ok()?;
+        Some(key.to_owned())
+    }
+
+    /// Keeps the key. If that fails, the error after the interruption still names it.
+    pub fn keep(&self, key: &str, now: Timestamp) {
+        let text = format!("{} {} {key}\n", self.command, now.0);
+        let made = files::make_directory(files::parent(&self.path));
+        let _ = made.and_then(|()| files::replace(&self.path, text.as_bytes()));
+    }
+}
+
+/// A digest that changes with each word, and with each file that the words or the sources name.
+fn digest(words: impl Iterator<Item = OsString>, sources: &[Source]) -> String {
+    let mut bytes = vec![];
+    for word in words {
+        bytes.extend_from_slice(word.as_bytes());
+        bytes.extend_from_slice(&stamp(Path::new(&word)));
+    }
+    for source in sources {
+        if let Source::File(path) = source {
+            bytes.extend_from_slice(&stamp(path));
+        }
+    }
+    hex::encode(Digest::of(&bytes).0)
+}
+
+/// The size of a file and its time of change. For other words only a separator.
+fn stamp(path: &Path) -> Vec<u8> {
+    let about = fs::metadata(path).ok().filter(fs::Metadata::is_file);
+    let known = about.map(|about| format!("{} {} {}", about.len(), about.mtime(), about.mtime_nsec()));
+    format!("\0{}\0", known.unwrap_or_default()).into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_is_given_once_and_only_to_the_same_command() {
+        let dir = tempfile::tempdir().unwrap();
+        let input = dir.path().join("input");
+        fs::write(&input, "one").unwrap();
+        let command = |word: &str| Unfinished {
+            path: dir.path().join("state/interrupted"),
+            command: digest([word.into()].into_iter(), &[Source::File(input.clone())]),
+        };
+        let now = Timestamp(5_000);
+        command("a").keep("key", now);
+        assert_eq!(command("b").take(now), None);
+        assert_eq!(command("a").take(now.after_ms(LASTS_MS + 1)), None);
+        assert_eq!(command("a").take(now).as_deref(), Some("key"));
+        assert_eq!(command("a").take(now), None);
+
+        command("a").keep("key", now);
+        fs::write(&input, "changed").unwrap();
+        assert_eq!(command("a").take(now), None, "another input is another job");
+    }
+}

@@ -1,0 +1,259 @@
+//! Gets the checkpoints of attempts into the cluster. [`crate::executor`] packs them.
+//!
+//! An attempt stores its checkpoints one after the other. Coordinators can read one only while it is being stored.
+//!
+//! Invariant: the directory `checkpoints` has files only while an attempt saves, or fetches a split checkpoint.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use ciro_base::clock;
+use ciro_base::tasks::Tasks;
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, SaveCheckpoint, file_request};
+use ciro_blobs::blob_store::{BlobStore, Missing};
+use ciro_blobs::checkpoint::Packed;
+use ciro_domain::Digest;
+use ciro_domain::checkpoints::history::TEXT_MAX;
+use ciro_domain::files::{FileRef, PARTS_MAX};
+use ciro_mesh::Lane;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+
+use crate::cluster::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
+use crate::executor::{Attempt, Checkpoint, Destination, Saved};
+
+/// Failed requests after which a checkpoint is given up, and the pause between two requests.
+const FAILURES_MAX: u32 = 60;
+const PAUSE: Duration = Duration::from_millis(500);
+/// The same for the message that a save has failed.
+const NOTICE_FAILURES_MAX: u32 = 4;
+/// Saves that can wait for their turn: that of an interval, and those before and after a stop.
+const WAITING_MAX: usize = 3;
+
+const STAGE: &str = "stage";
+
+/// The directory of checkpoints, and those that coordinators can read. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Store {
+    directory: PathBuf,
+    /// Split checkpoints that are being fetched. They may be larger than the cache.
+    pub fetched: BlobStore,
+    offers: Arc<Mutex<Vec<Weak<Offer>>>>,
+}
+
+#[derive(Debug)]
+struct Offer {
+    archive: Packed,
+    file: FileRef,
+    parts: Vec<FileRef>,
+    /// The place of each part in the archive, or of the whole if there are none.
+    places: BTreeMap<Digest, Range<u64>>,
+}
+
+impl Store {
+    /// The attempts of an earlier process have ended, so its checkpoints are removed. Blocks.
+    pub fn open(directory: &Path) -> io::Result<Self> {
+        let fetched = BlobStore::open(directory, u64::MAX, Duration::MAX)?;
+        fetched.digests().iter().for_each(|digest| fetched.discard(digest));
+        let paths = directory.read_dir()?.flatten().map(|entry| entry.path());
+        // A stage that cannot be removed is in nobody's way.
+        paths
+            .filter(|path| path.extension().is_some_and(|it| it == STAGE))
+            .for_each(|it| drop(std::fs::remove_dir_all(it)));
+        Ok(Self { directory: directory.to_owned(), fetched, offers: Arc::default() })
+    }
+
+    pub async fn read(&self, digest: &Digest, offset: u64, length: u32) -> Result<bytes::Bytes, Missing> {
+        let offers: Vec<Arc<Offer>> = self.offers.lock().iter().filter_map(Weak::upgrade).collect();
+        let found = offers.into_iter().find_map(|offer| Some((offer.places.get(digest)?.clone(), offer)));
+        let (place, offer) = found.ok_or(Missing::Gone)?;
+        let start = place.start.saturating_add(offset);
+        let end = start.checked_add(length.into()).filter(|end| *end <= place.end).ok_or(Missing::Range)?;
+        let read = Tasks::new().spawn_blocking(move || offer.archive.read(start..end)).await;
+        Ok(read.map_err(io::Error::other)??.into())
+    }
+
+    /// Coordinators can read the archive until the offer is dropped.
+    async fn offer(&self, archive: Packed, file_max: u64) -> Result<Arc<Offer>, String> {
+        let offer = Tasks::new().spawn_blocking(move || Offer::of(archive, file_max)).await;
+        let offer = Arc::new(offer.map_err(|error| error.to_string())??);
+        let mut offers = self.offers.lock();
+        offers.retain(|known| known.strong_count() > 0);
+        offers.push(Arc::downgrade(&offer));
+        Ok(offer)
+    }
+}
+
+impl Offer {
+    fn of(archive: Packed, file_max: u64) -> Result<Self, String> {
+        let places = archive.cut(file_max);
+        if places.len() > PARTS_MAX {
+            let size = archive.size();
+            return Err(format!("{size} bytes need more than {PARTS_MAX} parts; ask for a higher files.max_file_mb"));
+        }
+        let (file, parts) =
+            archive.digests(&places).map_err(|error| format!("the worker's disk has failed: {error}"))?;
+        let files = if parts.is_empty() { std::slice::from_ref(&file) } else { &parts };
+        let places = files.iter().map(|file| file.sha256).zip(places).collect();
+        Ok(Self { archive, file, parts, places })
+    }
+}
+
+pub(crate) struct Checkpoints {
+    pub store: Store,
+    coordinators: CoordinatorClient,
+    /// The owner's limit for the time that a job gets to save after SIGTERM.
+    grace_max: Duration,
+    /// Each attempt that may still save has a clone.
+    attempts: Arc<()>,
+}
+
+/// The saves of one attempt so far.
+#[derive(Default)]
+struct Progress {
+    number: u32,
+    /// Of the outputs that the cluster has.
+    stamp: Option<u64>,
+    file: Option<FileRef>,
+    /// The files that the job's log has named last.
+    left_out: String,
+}
+
+impl Checkpoints {
+    pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration) -> Self {
+        Self { store, coordinators, grace_max, attempts: Arc::default() }
+    }
+
+    pub fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.attempts) == 1
+    }
+
+    /// Lets an attempt save up to `max_bytes`, and tells its client how it starts.
+    pub fn prepare(&self, work: &mut Attempt, began: Instant, max_bytes: u64) -> mpsc::Receiver<Saved> {
+        work.extras.checkpoint_notes.iter().for_each(|note| work.tell(note));
+        if let Some(file) = work.extras.checkpoint {
+            work.tell(&format!("attempt {} continues from a checkpoint of {} bytes", work.key.1, file.size));
+        }
+        if work.extras.save_grace > self.grace_max {
+            work.extras.save_grace = self.grace_max;
+            work.tell(&format!("this worker allows a job to ask for {} s to save", self.grace_max.as_secs()));
+        }
+        let (queue, saved) = mpsc::channel(WAITING_MAX);
+        let stage = self.store.directory.join(format!("{}-{}.{STAGE}", work.key.0, work.key.1));
+        work.extras.checkpoints_to = Some(Destination { queue, began, stage, max_bytes });
+        saved
+    }
+
+    /// Stores the checkpoints of an attempt until their sender is dropped.
+    pub async fn store_all(&self, work: &Attempt, mut queue: mpsc::Receiver<Saved>) {
+        let _active = Arc::clone(&self.attempts);
+        let mut progress = Progress { file: work.extras.checkpoint, ..Progress::default() };
+        while let Some(saved) = queue.recv().await {
+            let number = progress.number + 1;
+            let stored = match saved {
+                Saved::Start(stamp) => {
+                    progress.stamp = Some(stamp);
+                    Ok(())
+                }
+                Saved::Checkpoint(checkpoint) => self.store(work, checkpoint, &mut progress).await,
+                Saved::Failed(why) => Err(why),
+            };
+            if let Err(why) = stored {
+                progress.number = number;
+                self.report_failure(work, number, &why).await;
+            }
+        }
+    }
+
+    async fn store(&self, work: &Attempt, checkpoint: Checkpoint, progress: &mut Progress) -> Result<(), String> {
+        let Checkpoint { archive, used, left_out, is_final, _done } = checkpoint;
+        let (left_out, stamp) = (text(work, &names(&left_out)), archive.stamp());
+        if std::mem::replace(&mut progress.left_out, left_out.clone()) != left_out && !left_out.is_empty() {
+            work.tell(&format!(
+                "this checkpoint has an earlier version, or none, of {left_out}: such a file is open for writing, or \
+                 is no regular file"
+            ));
+        }
+        if archive.is_empty() && !left_out.is_empty() {
+            return Err(format!("the job has only {left_out}; close a file, or open it to append"));
+        } else if archive.is_empty() || (progress.stamp == Some(stamp) && !is_final) {
+            return Ok(());
+        }
+        let file_max = if work.extras.takes_parts { work.extras.file_max_bytes } else { u64::MAX };
+        let offer = self.store.offer(archive, file_max).await?;
+        if progress.file != Some(offer.file) || is_final {
+            progress.number += 1;
+            let save = SaveCheckpoint {
+                file: Some(wire::file_to_proto(offer.file)),
+                used_ms: u64::try_from(used.as_millis()).unwrap_or(u64::MAX),
+                parts: offer.parts.iter().copied().map(wire::file_to_proto).collect(),
+                left_out,
+                is_final,
+                ..request(work, progress.number)
+            };
+            self.ask(save, FAILURES_MAX).await?;
+            let ((job, attempt), number) = (work.key, progress.number);
+            tracing::info!(%job, attempt, number, bytes = offer.file.size, parts = offer.parts.len(), "checkpoint stored");
+        }
+        (progress.stamp, progress.file) = (Some(stamp), Some(offer.file));
+        Ok(())
+    }
+
+    async fn report_failure(&self, work: &Attempt, number: u32, why: &str) {
+        work.tell(&format!("a checkpoint was not stored: {why}"));
+        if work.extras.takes_parts {
+            // The log has the cause in any case.
+            let _ = self
+                .ask(SaveCheckpoint { failure: text(work, why), ..request(work, number) }, NOTICE_FAILURES_MAX)
+                .await;
+        }
+    }
+
+    /// Stays with one coordinator while that copies. The coordinator limits the time without progress.
+    async fn ask(&self, save: SaveCheckpoint, failures_max: u32) -> Result<(), String> {
+        let request = wire::encode(&FileRequest { body: Some(file_request::Body::Save(save)) });
+        let mut why = "no coordinator has answered".to_owned();
+        for _ in 0..failures_max {
+            if let Some(node) = self.coordinators.next() {
+                let ask = || self.coordinators.mesh.request(node, Lane::Files, request.clone(), ANSWER_LIMIT);
+                while let Some(FileReply { code, detail, .. }) = ask().await.ok().and_then(wire::decode) {
+                    match code.as_str() {
+                        "" => return Ok(()),
+                        "refused" => return Err(detail),
+                        "copying" => tokio::time::sleep(PAUSE).await,
+                        _ => {
+                            why = detail;
+                            break;
+                        }
+                    }
+                }
+                self.coordinators.coordinators.avoid(node, clock::instant());
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(why)
+    }
+}
+
+fn request(work: &Attempt, number: u32) -> SaveCheckpoint {
+    SaveCheckpoint { attempt: Some(wire::attempt_ref(work.key.0, work.key.1)), number, ..SaveCheckpoint::default() }
+}
+
+fn names(paths: &[PathBuf]) -> String {
+    paths.iter().take(TEXT_MAX).map(|path| format!("{path:?}")).collect::<Vec<_>>().join(", ")
+}
+
+/// A text for the cluster's log: without secrets, and within its limit.
+fn text(work: &Attempt, text: &str) -> String {
+    let mut text = work.extras.hide_secrets(text);
+    if text.len() > TEXT_MAX {
+        text.truncate(text.floor_char_boundary(TEXT_MAX - "…".len()));
+        text.push('…');
+    }
+    text
+}

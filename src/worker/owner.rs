@@ -1,0 +1,10 @@
+//! What the machine's owner sees and decides.
+
+pub(crate) mod activity;
+pub mod control;
+pub(crate) mod gate;
+pub mod hours;
+pub(crate) mod monitor;
+pub mod status;
+pub mod survey;
+pub(crate) mod trial;
