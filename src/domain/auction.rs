@@ -26,7 +26,7 @@ use super::ids::{JobId, Price, WorkerId};
 use super::job::{Award, Job};
 use super::matching::{CurrentLoad, may_win};
 use super::ranking::{BillScale, Bills, RankedBid, Ranking};
-use super::refusal::{COMPARING, Refusal};
+use super::refusal::{AwardRefusal, COMPARING};
 use super::score::{BidTerms, Scale, Weights, cost, step, weights};
 use super::worker::{Liveness, Worker};
 
@@ -83,11 +83,11 @@ pub struct Evidence {
     pub offers: Box<[ScoredBid]>,
     /// Proof that the winner signed its bid.
     pub proof: Option<Box<Proof>>,
-    /// Bids that the leader left out because of [other offers](Refusal::compares_offers), and the reason for the first.
+    /// Bids that the leader left out because of [other offers](AwardRefusal::compares_offers), and the reason for the first.
     #[serde(skip)]
     pub left_out: u8,
     #[serde(skip)]
-    pub left_out_for: Option<Refusal>,
+    pub left_out_for: Option<AwardRefusal>,
     /// `None` if the costs of the offers have decided.
     #[serde(skip)]
     pub ranking: Option<Ranking>,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::auction::{Evidence, Fate};
 use super::ids::{Price, WorkerId};
-use super::refusal::Refusal;
+use super::refusal::AwardRefusal;
 use super::score::{self, BidTerms, Weights};
 
 /// Bills are counted in these parts of a unit.
@@ -57,9 +57,9 @@ pub struct RankedBid {
 
 impl Bills {
     /// Why a bid with these bills has lost to one with a lower scored bill.
-    pub fn lost_to(self, winner: Self) -> Refusal {
+    pub fn lost_to(self, winner: Self) -> AwardRefusal {
         let was_trial = self.expected < winner.expected && self.scored > winner.scored;
-        if was_trial { Refusal::Comparison } else { Refusal::DearerBill }
+        if was_trial { AwardRefusal::Comparison } else { AwardRefusal::DearerBill }
     }
 }
 

@@ -11,7 +11,7 @@ pub const UNEARNED_JOBS: u64 = 2;
 named_enum! {
     /// In the order in which the leader applies the rules. The names are causes in a worker's status.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub enum Refusal {
+    pub enum AwardRefusal {
         AboveOffer = "above_offer",
         NoResources = "no_resources",
         NoPlaceInLot = "no_place_in_lot",
@@ -35,16 +35,16 @@ named_enum! {
 }
 
 /// An award stores the position in this list, so entries are only appended.
-pub(crate) const COMPARING: [Refusal; 6] = [
-    Refusal::LastAttempt,
-    Refusal::Comparison,
-    Refusal::AboveGoingPrice,
-    Refusal::DearerBill,
-    Refusal::BilledMore,
-    Refusal::LacksData,
+pub(crate) const COMPARING: [AwardRefusal; 6] = [
+    AwardRefusal::LastAttempt,
+    AwardRefusal::Comparison,
+    AwardRefusal::AboveGoingPrice,
+    AwardRefusal::DearerBill,
+    AwardRefusal::BilledMore,
+    AwardRefusal::LacksData,
 ];
 
-impl Refusal {
+impl AwardRefusal {
     /// The reason as a clause about the worker, such as "it has completed 1 job, so it may hold 3".
     pub fn describe(self, worker: Option<&Worker>) -> String {
         let clause = match self {

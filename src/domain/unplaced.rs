@@ -9,7 +9,7 @@ use super::auction::{Bid, Bidder};
 use super::ids::{Price, WorkerId};
 use super::job::{Job, JobSpec};
 use super::matching::{CurrentLoad, Requirement, UnmetRequirement, obstacles};
-use super::refusal::Refusal;
+use super::refusal::AwardRefusal;
 use super::reputation::FLOOR;
 use super::worker::Worker;
 
@@ -58,18 +58,18 @@ pub struct LostBid {
 pub enum Why {
     /// The worker does not meet a requirement.
     Unfit(UnmetRequirement),
-    Refused(Refusal),
+    Refused(AwardRefusal),
 }
 
 impl UnplacedRound {
     /// The lowest price at which a suitable worker would have taken the job.
     pub fn enough(&self) -> Option<Price> {
-        self.cheapest.iter().filter(|bid| bid.why == Why::Refused(Refusal::AboveOffer)).map(|bid| bid.price).min()
+        self.cheapest.iter().filter(|bid| bid.why == Why::Refused(AwardRefusal::AboveOffer)).map(|bid| bid.price).min()
     }
 }
 
 /// The cheapest of the `bids` for a job that was not placed. An unmet requirement comes before the leader's reason.
-pub fn lost(job: &Job, mut bids: Vec<(&Bid, Refusal)>, bidders: &BTreeMap<WorkerId, Bidder<'_>>) -> Vec<LostBid> {
+pub fn lost(job: &Job, mut bids: Vec<(&Bid, AwardRefusal)>, bidders: &BTreeMap<WorkerId, Bidder<'_>>) -> Vec<LostBid> {
     bids.sort_by_key(|(bid, _)| (bid.price, bid.worker));
     let judged = bids.into_iter().take(BIDS_MAX).map(|(bid, refusal)| {
         let live = CurrentLoad { load_permille: bid.load_permille, rtt_us: bid.rtt_us };

@@ -26,7 +26,7 @@ use reqwest::header::{CONTENT_LENGTH, RANGE};
 use rusty_s3::{Credentials, S3Action as _, UrlStyle};
 use uuid::Uuid;
 
-use self::answer::{Answer, Refusal, exchange};
+use self::answer::{Answer, RequestRefusal, exchange};
 use self::keys::Keys;
 use self::read_ahead::ReadAhead;
 use super::Error;
@@ -281,7 +281,7 @@ impl Bucket {
             let add =
                 |request: RequestBuilder, body: &Bytes| request.header(CONTENT_LENGTH, body.len()).body(body.clone());
             let request = body.iter().fold(sign(&self.keys.current()), add);
-            let Refusal { why, busy_for } = match exchange(request, first, silence).await {
+            let RequestRefusal { why, busy_for } = match exchange(request, first, silence).await {
                 Ok(answer) => {
                     self.errors.lock().retain(|other, _| *other != kind || !answer.status.is_success());
                     return Ok(answer);

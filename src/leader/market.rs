@@ -66,7 +66,7 @@ use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::auction::Win;
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::{Applied, JobId, NodeId, State};
 use ciro_mesh::{KEEP_MAX, Topic, is_loopback};
 use fanout::TimeToAward;
@@ -223,7 +223,8 @@ impl Market {
             metrics::auction_closed(took, jobs.len(), bids, wins.len());
         }
         // A worker knows its own prices and resources.
-        let refused = refused.into_iter().filter(|(_, why)| !matches!(why, Refusal::AboveOffer | Refusal::NoResources));
+        let refused =
+            refused.into_iter().filter(|(_, why)| !matches!(why, AwardRefusal::AboveOffer | AwardRefusal::NoResources));
         let refused = refused.map(|(bid, why)| Refused { job: bid.job, class: None, worker: bid.worker, why, at });
         self.term.context.lost_bids.refusals().note_round(refused, wins.iter().map(|win| win.worker));
         for (job, note) in unplaced {

@@ -15,7 +15,7 @@ use ciro_domain::models::{BAD_ANSWER, HTTP_STATUS};
 use ciro_domain::tokens::{BYTES_PER_TOKEN, Delivered, Usage};
 
 use super::json::{self, Value};
-use super::refusal::Refusal;
+use super::refusal::ModelRequestRefusal;
 
 /// Largest event, and largest answer.
 const EVENT_MAX: usize = 4 << 20;
@@ -45,7 +45,7 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Flaw {
     /// The server has reported an error.
-    Error(Refusal),
+    Error(ModelRequestRefusal),
     Malformed(&'static str),
 }
 
@@ -162,7 +162,7 @@ impl Reader {
         self.total.add(found);
         self.token_events += u32::from(found.text_bytes > 0);
         if found.has_error {
-            self.flaw.get_or_insert_with(|| Flaw::Error(Refusal::within_answer(&[data, errors].concat())));
+            self.flaw.get_or_insert_with(|| Flaw::Error(ModelRequestRefusal::within_answer(&[data, errors].concat())));
         }
         found.event()
     }
@@ -222,7 +222,7 @@ impl Reader {
 
     fn note_object(&mut self) {
         self.total = Findings::of(&self.pending, false).unwrap_or_default();
-        self.flaw = self.total.has_error.then(|| Flaw::Error(Refusal::within_answer(&self.pending)));
+        self.flaw = self.total.has_error.then(|| Flaw::Error(ModelRequestRefusal::within_answer(&self.pending)));
     }
 }
 

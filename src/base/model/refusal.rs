@@ -19,13 +19,13 @@ const FIELD_MAX: usize = 128;
 const RETRY_AFTER: &str = ", retry after ";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct ModelRequestRefusal {
     pub status: u16,
     pub retry_after_secs: Option<u32>,
     pub body: String,
 }
 
-impl Refusal {
+impl ModelRequestRefusal {
     pub fn new(status: u16, body: &[u8]) -> Self {
         let short = (BODY_MAX + 1..=READ_MAX).contains(&body.len()).then(|| shortened(body)).flatten();
         let body = short.as_ref().map_or(body, String::as_bytes);
@@ -89,20 +89,20 @@ mod tests {
     proptest! {
         #[test]
         fn a_refusal_survives_its_detail(status in 100..600_u16, retry_after_secs: Option<u32>, body in "(?s).{0,9}x") {
-            let refusal = Refusal { status, retry_after_secs, body };
-            prop_assert_eq!(Refusal::parse(&refusal.detail()), Some(refusal));
+            let refusal = ModelRequestRefusal { status, retry_after_secs, body };
+            prop_assert_eq!(ModelRequestRefusal::parse(&refusal.detail()), Some(refusal));
         }
 
         #[test]
         fn a_long_error_keeps_its_fields(letter: char, length in 2_048..9_000_usize) {
             let error = serde_json::json!({"message": letter.to_string().repeat(length), "type": "t", "param": "p"});
-            let kept = Refusal::new(400, serde_json::json!({"error": error}).to_string().as_bytes()).error().unwrap();
+            let kept = ModelRequestRefusal::new(400, serde_json::json!({"error": error}).to_string().as_bytes()).error().unwrap();
             prop_assert_eq!((&kept["type"], &kept["param"]), (&error["type"], &error["param"]));
         }
 
         #[test]
         fn a_detail_is_short_whatever_the_body(byte: u8) {
-            prop_assert!(Refusal::new(500, &[byte; 3 * BODY_MAX]).detail().len() < BODY_MAX + 30);
+            prop_assert!(ModelRequestRefusal::new(500, &[byte; 3 * BODY_MAX]).detail().len() < BODY_MAX + 30);
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::matching::Class;
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::{JobId, Timestamp, WorkerId};
 
 /// The market finds the reason of a waiting job again within 2 s, so an older one has ended.
@@ -21,7 +21,7 @@ pub struct Refused {
     /// Set if the reason holds for all jobs of this class.
     pub class: Option<Class>,
     pub worker: WorkerId,
-    pub why: Refusal,
+    pub why: AwardRefusal,
     pub at: Timestamp,
 }
 

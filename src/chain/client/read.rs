@@ -177,11 +177,11 @@ impl Handle {
     pub(super) async fn find_generation(&self) -> Result<ContractVersion, Error> {
         match self.call(self.options().contract, selectors::GET_GENERATION, &[]).await {
             Ok(felts) if is_ours(felts.first())? => return Ok(ContractVersion::Full),
-            Ok(_) | Err(Refusal::NoFunction | Refusal::Reverted(_)) => {}
+            Ok(_) | Err(ReadRefusal::NoFunction | ReadRefusal::Reverted(_)) => {}
             Err(other) => return Err(other.into_error(self.options().contract)),
         }
         match self.call(self.options().contract, selectors::GET_JOB_STATE, &[Felt::from(1u64), Felt::ZERO]).await {
-            Ok(_) | Err(Refusal::Reverted(_)) => Ok(ContractVersion::SubmissionOnly),
+            Ok(_) | Err(ReadRefusal::Reverted(_)) => Ok(ContractVersion::SubmissionOnly),
             Err(other) => Err(other.into_error(self.options().contract)),
         }
     }
@@ -191,7 +191,7 @@ impl Handle {
     pub(super) async fn enforces_charge_limit(&self) -> Result<bool, Error> {
         match self.call(self.options().contract, selectors::GET_PENDING_ADMIN, &[]).await {
             Ok(_) => Ok(true),
-            Err(Refusal::NoFunction) => Ok(false),
+            Err(ReadRefusal::NoFunction) => Ok(false),
             Err(other) => Err(other.into_error(self.options().contract)),
         }
     }
@@ -210,7 +210,7 @@ impl Handle {
                 // Newer accounts answer `VALID`, older ones true.
                 Ok(Some(felts.first().is_some_and(|said| said.text() == b"VALID" || *said == Felt::from(1u64))))
             }
-            Err(Refusal::Reverted(_)) => Ok(Some(false)),
+            Err(ReadRefusal::Reverted(_)) => Ok(Some(false)),
             Err(other) => Err(other.into_error(self.options().account)),
         }
     }
@@ -248,31 +248,31 @@ impl Handle {
         reader.end(value).ok_or_else(|| odd(name))
     }
 
-    async fn call(&self, at: Felt, name: Name, calldata: &[Felt]) -> Result<Vec<Felt>, Refusal> {
+    async fn call(&self, at: Felt, name: Name, calldata: &[Felt]) -> Result<Vec<Felt>, ReadRefusal> {
         self.call_in(NOW, at, name, calldata).await
     }
 
-    async fn call_in(&self, block: BlockId, at: Felt, name: Name, calldata: &[Felt]) -> Result<Vec<Felt>, Refusal> {
+    async fn call_in(&self, block: BlockId, at: Felt, name: Name, calldata: &[Felt]) -> Result<Vec<Felt>, ReadRefusal> {
         let call = FunctionCall {
             contract_address: to_starknet(at),
             entry_point_selector: to_starknet(name.felt()),
             calldata: calldata.iter().copied().map(to_starknet).collect(),
         };
-        let answer = self.provider().call(call, block).await.map_err(Refusal::of)?;
+        let answer = self.provider().call(call, block).await.map_err(ReadRefusal::of)?;
         Ok(all_from_starknet(&answer))
     }
 }
 
 /// Why a contract did not answer a request.
 #[derive(Debug)]
-enum Refusal {
+enum ReadRefusal {
     NoContract,
     NoFunction,
     Reverted(String),
     Failed(Error),
 }
 
-impl Refusal {
+impl ReadRefusal {
     fn of(error: ProviderError) -> Self {
         match error {
             ProviderError::StarknetError(StarknetError::ContractNotFound) => Self::NoContract,

@@ -9,7 +9,7 @@ use crate::command::{Command, LogEntry};
 use crate::ids::{Price, WorkerId};
 use crate::job::{JobSpec, Requirements};
 use crate::matching::CurrentLoad;
-use crate::refusal::Refusal;
+use crate::refusal::AwardRefusal;
 use crate::state::State;
 use crate::time::Timestamp;
 use crate::unplaced::{BIDS_MAX, UnplacedRound, Why, lost, single_changes};
@@ -48,7 +48,7 @@ fn lost_bids_are_explained_the_cheapest_first() {
     let mut bids: Vec<Bid> = (4..=30).map(|n| bid(worker(n), 100, 0)).collect();
     bids.extend([bid(worker(1), 12, 0), bid(worker(2), 9, 501), bid(worker(3), 10, 500)]);
     let job = state.job(job(1)).unwrap();
-    let why = |bid: &Bid| if bid.price > Price(10) { Refusal::AboveOffer } else { Refusal::NoRoom };
+    let why = |bid: &Bid| if bid.price > Price(10) { AwardRefusal::AboveOffer } else { AwardRefusal::NoRoom };
     let told = lost(job, bids.iter().map(|bid| (bid, why(bid))).collect(), &bidders);
     assert_eq!(told.len(), BIDS_MAX);
     assert!(
@@ -56,8 +56,8 @@ fn lost_bids_are_explained_the_cheapest_first() {
         "{:?}",
         told[0]
     );
-    assert_eq!((told[1].worker, &told[1].why), (worker(3), &Why::Refused(Refusal::NoRoom)));
-    assert_eq!((told[2].worker, &told[2].why), (worker(1), &Why::Refused(Refusal::AboveOffer)));
+    assert_eq!((told[1].worker, &told[1].why), (worker(3), &Why::Refused(AwardRefusal::NoRoom)));
+    assert_eq!((told[2].worker, &told[2].why), (worker(1), &Why::Refused(AwardRefusal::AboveOffer)));
     let (at, ceiling) = (Timestamp(0), Some(Price(10)));
     let round =
         UnplacedRound { at, attempt: 1, ceiling, answers: 30, bids: bids.len(), going_price: None, cheapest: told };

@@ -9,7 +9,7 @@ use crate::auction::{Bid, Evidence, Fate, PackedEvidence, Win};
 use crate::command::{Command, LogEntry};
 use crate::ids::Price;
 use crate::ranking::{BillScale, Bills, MILLIONTHS, Ranking};
-use crate::refusal::Refusal;
+use crate::refusal::AwardRefusal;
 use crate::score::{Policy, Weights};
 use crate::time::Timestamp;
 
@@ -30,7 +30,7 @@ fn the_lowest_bill_wins_and_the_offers_leave_out_the_lower_bid() {
     let win = award(&[billed(1, 3_600_000, 2_000), billed(2, 2_800, 2_800), billed(3, 7_200_000, 4_000)]);
     let evidence = &win.evidence;
     assert_eq!(Vec::from_iter(evidence.offers.iter().map(|offer| offer.worker)), [worker(1), worker(3)]);
-    assert_eq!((evidence.bids, evidence.left_out, evidence.left_out_for), (2, 1, Some(Refusal::DearerBill)));
+    assert_eq!((evidence.bids, evidence.left_out, evidence.left_out_for), (2, 1, Some(AwardRefusal::DearerBill)));
     let ranked = &evidence.ranking.as_ref().unwrap().bids;
     assert_eq!(Vec::from_iter(ranked.iter().map(|bid| bid.worker)), [1, 2, 3].map(worker));
     assert_eq!(ranked[2].cost - ranked[0].cost, 700_000, "twice the bill counts as two price weights");
@@ -43,7 +43,7 @@ fn a_bid_that_has_lost_to_a_trial_is_left_out_as_a_comparison() {
     let mut tried = billed(1, 200, 200);
     tried.bills.scored /= 4;
     let win = award(&[tried, billed(2, 100, 100)]);
-    assert_eq!((win.worker, win.evidence.left_out_for), (worker(1), Some(Refusal::Comparison)));
+    assert_eq!((win.worker, win.evidence.left_out_for), (worker(1), Some(AwardRefusal::Comparison)));
 }
 
 #[test]

@@ -24,15 +24,19 @@ pub(super) struct Answer {
     pub body: Bytes,
 }
 
-pub(super) struct Refusal {
+pub(super) struct RequestRefusal {
     pub why: String,
     /// The server is overloaded, and wants at least this pause.
     pub busy_for: Option<Duration>,
 }
 
 /// Waits `first` for the headers, and `silence` for each further piece. A missing object or upload is an answer.
-pub(super) async fn exchange(request: RequestBuilder, first: Duration, silence: Duration) -> Result<Answer, Refusal> {
-    let broken = |why: String| Refusal { why, busy_for: None };
+pub(super) async fn exchange(
+    request: RequestBuilder,
+    first: Duration,
+    silence: Duration,
+) -> Result<Answer, RequestRefusal> {
+    let broken = |why: String| RequestRefusal { why, busy_for: None };
     let failed = |error: reqwest::Error| broken(egress::innermost(&error.without_url()));
     let silent = |_| broken("it does not answer".to_owned());
     let mut response = timeout(first, request.send()).await.map_err(silent)?.map_err(failed)?;
@@ -60,7 +64,7 @@ impl Answer {
         xml.split(&format!("<{name}>")).skip(1).filter_map(|rest| Some(unescape(rest.split_once('<')?.0))).collect()
     }
 
-    fn judge(self) -> Result<Self, Refusal> {
+    fn judge(self) -> Result<Self, RequestRefusal> {
         // The end of an upload in parts reports its failure with status 200.
         let has_error = self.status != StatusCode::PARTIAL_CONTENT && self.body.windows(6).any(|it| it == b"<Error");
         let code = has_error.then(|| self.elements("Code").pop()).flatten().unwrap_or_default();
@@ -70,7 +74,10 @@ impl Answer {
             "NoSuchKey" | "InvalidRange" | "NoSuchUpload" if !self.status.is_success() => Ok(self),
             _ => {
                 let secs = self.header("retry-after").and_then(|secs| secs.parse::<u32>().ok()).unwrap_or(0);
-                Err(Refusal { why: self.describe(&code), busy_for: is_busy.then(|| Duration::from_secs(secs.into())) })
+                Err(RequestRefusal {
+                    why: self.describe(&code),
+                    busy_for: is_busy.then(|| Duration::from_secs(secs.into())),
+                })
             }
         }
     }

@@ -12,7 +12,7 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, PackedEvidence, Win};
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::waiting_slots::BACKLOG_MS;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
@@ -91,7 +91,7 @@ pub(crate) struct Decision {
     pub bids: usize,
     /// Why jobs found no worker. Bids that were too expensive are left out if a cheaper one may be late.
     pub unplaced: Vec<(JobId, UnplacedRound)>,
-    pub refused: Vec<(Bid, Refusal)>,
+    pub refused: Vec<(Bid, AwardRefusal)>,
 }
 
 impl Auctioneer {
@@ -342,10 +342,11 @@ impl Auctioneer {
         let unpayable = bid_signatures::unpayable(round, &sifted, answers);
         let unheard: BTreeSet<WorkerId> = open.responses.unheard().collect();
         let is_late = |job: &Job| round.fits_any(job, &unheard) || self.is_expected_elsewhere(job);
-        let overpriced = sifted.refused.iter().filter(|(_, why)| *why == Refusal::AboveOffer);
+        let overpriced = sifted.refused.iter().filter(|(_, why)| *why == AwardRefusal::AboveOffer);
         let mut late: BTreeSet<JobId> = overpriced.map(|(bid, _)| bid.job).collect();
         late = round.jobs.iter().filter(|job| late.contains(&job.id) && is_late(job)).map(|job| job.id).collect();
-        let told = sifted.refused.iter().filter(|(bid, why)| *why != Refusal::AboveOffer || !late.contains(&bid.job));
+        let told =
+            sifted.refused.iter().filter(|(bid, why)| *why != AwardRefusal::AboveOffer || !late.contains(&bid.job));
         let lost = sifted.kept.iter().map(|bid| (bid, sifted.dropped.why_lost(bid)));
         let lost = lost.chain(told.map(|(bid, why)| (bid, *why)));
         let unplaced = round.unplaced(&wins, lost, &sifted.waits, answers.len());

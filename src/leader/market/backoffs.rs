@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::matching::class;
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::{Job, JobId, Price, State, Timestamp};
 
 use super::fanout::ResponseRate;
@@ -110,8 +110,10 @@ impl Backoffs {
 
     /// The back-off of a job that waits for a busy worker ends when any worker gets room, or when that wait is over.
     pub(super) fn await_others(&mut self, sifted: &Sifted, now: Instant, at: Timestamp) {
-        let others =
-            sifted.refused.iter().filter(|(_, why)| matches!(why, Refusal::CannotBePaid | Refusal::LastAttempt));
+        let others = sifted
+            .refused
+            .iter()
+            .filter(|(_, why)| matches!(why, AwardRefusal::CannotBePaid | AwardRefusal::LastAttempt));
         for job in others.map(|(bid, _)| bid.job).chain(sifted.waits.keys().copied()) {
             let Some(backoff) = self.by_job.get_mut(&job) else { continue };
             if let Some(until) = sifted.waits.get(&job).and_then(|going| going.waits_until) {

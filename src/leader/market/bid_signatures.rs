@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{self, Bid, Win};
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::{WorkerId, bid_proof};
 use ciro_mesh as mesh;
 
@@ -40,7 +40,7 @@ pub(super) fn award(
             return wins;
         }
         let unsigned = bids.kept.extract_if(.., |bid| forgers.contains(&bid.worker));
-        bids.refused.extend(unsigned.map(|bid| (bid, Refusal::Unsigned)));
+        bids.refused.extend(unsigned.map(|bid| (bid, AwardRefusal::Unsigned)));
         forgers.into_iter().for_each(&mut *blame);
     }
 }

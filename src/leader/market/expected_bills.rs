@@ -3,7 +3,7 @@
 //! The *expected bill* is what a bid's terms charge for the [usage](super::usage) that is expected of its worker. The
 //! auction [ranks](ciro_domain::ranking) by it. No pay is capped afterwards.
 
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::unplaced::GoingPrice;
 use ciro_domain::{Timestamp, WorkerId};
 
@@ -40,7 +40,7 @@ pub(super) fn keep_last_attempt(bids: &mut JobBids<'_>, group: &Group, at: Times
     };
     let has_bid = bids.kept.iter().any(|it| it.is_trusted() && it.is_reliable(job));
     if has_bid || group.waits_until(job, trusted).is_none_or(|until| at < until) {
-        bids.refuse_if(Refusal::LastAttempt, |it| !it.is_trusted());
+        bids.refuse_if(AwardRefusal::LastAttempt, |it| !it.is_trusted());
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group, is_billed: bool) ->
         bids.cheapest(|it| is_able(it) && (it.is_trusted() || (!has_trusted && owner(it) != owner(cheapest))))?;
     let factor = job.spec.max_price_factor().filter(|own| *own > 0).map_or(TRIAL_FACTOR, |own| f64::from(own) / 1e3);
     let worker = (other.bills.usual <= cheapest.bills.usual * factor).then_some(other.bid.worker)?;
-    bids.refuse_if(Refusal::Comparison, |it| it.bid.worker != worker);
+    bids.refuse_if(AwardRefusal::Comparison, |it| it.bid.worker != worker);
     Some(worker)
 }
 
@@ -81,6 +81,6 @@ pub(super) fn wait_for_fair_price(bids: &mut JobBids<'_>, group: &Group, at: Tim
     if waits_until.is_some_and(|until| until <= at) {
         return None;
     }
-    bids.refuse(|it| is_too_high(it).then(|| it.bills.reason(Refusal::AboveGoingPrice)));
+    bids.refuse(|it| is_too_high(it).then(|| it.bills.reason(AwardRefusal::AboveGoingPrice)));
     Some(GoingPrice { bill: amount(going.usual), factor_permille, lowest_left_out, waits_until })
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_domain::auction::{Bid, Win};
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::worker::REPUTATION_START;
 use ciro_domain::{Digest, Job, Price, State, Timestamp, WorkerId};
 
@@ -75,7 +75,7 @@ impl Holders {
             let Some(best) = reputable.max_by_key(|it| (held(it), std::cmp::Reverse(price(&it.bid)))) else { continue };
             rooms.entry(best.bid.worker).or_insert_with(|| best.free.clone()).take(job, at);
             let (bytes, holder, is_trusted) = (held(best), best.bid.clone(), best.is_trusted());
-            bids.refuse_if(Refusal::LacksData, |it| {
+            bids.refuse_if(AwardRefusal::LacksData, |it| {
                 held(it) < bytes && !is_cheaper(&it.bid, &holder, bytes) && (is_trusted || !it.is_trusted())
             });
         }

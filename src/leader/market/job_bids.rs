@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ciro_domain::auction::{self, Bid, Bidder};
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::{Job, WorkerId};
 
 use super::price_memory::Bills;
@@ -12,7 +12,7 @@ use super::room::FreeWorker;
 pub(super) struct JobBids<'a> {
     pub job: &'a Arc<Job>,
     pub kept: Vec<Candidate<'a>>,
-    pub refused: Vec<(Bid, Refusal)>,
+    pub refused: Vec<(Bid, AwardRefusal)>,
 }
 
 /// A bid with its worker.
@@ -25,11 +25,11 @@ pub(super) struct Candidate<'a> {
 
 impl<'a> JobBids<'a> {
     /// Removes the bids for which `rule` has a reason.
-    pub fn refuse(&mut self, rule: impl Fn(&Candidate<'a>) -> Option<Refusal>) {
+    pub fn refuse(&mut self, rule: impl Fn(&Candidate<'a>) -> Option<AwardRefusal>) {
         self.kept.retain(|it| rule(it).map(|why| self.refused.push((it.bid.clone(), why))).is_none());
     }
 
-    pub fn refuse_if(&mut self, why: Refusal, applies: impl Fn(&Candidate<'a>) -> bool) {
+    pub fn refuse_if(&mut self, why: AwardRefusal, applies: impl Fn(&Candidate<'a>) -> bool) {
         self.refuse(|it| applies(it).then_some(why));
     }
 

@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::{JobId, WorkerId};
 
 use super::job_bids::{Candidate, JobBids};
@@ -43,7 +43,7 @@ impl NewcomerTrials {
         });
         let Some((worker, job)) = self.choose(candidates, now) else { return };
         for bids in all.iter_mut().filter(|bids| bids.job.id == job) {
-            bids.refuse_if(Refusal::TrialOfAnother, |it| it.bid.worker != worker);
+            bids.refuse_if(AwardRefusal::TrialOfAnother, |it| it.bid.worker != worker);
         }
     }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::ranking::{self, MILLIONTHS};
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::run::Run;
 use ciro_domain::{Job, JobSpec, Price, State, Timestamp, Worker, WorkerId};
 
@@ -106,8 +106,8 @@ impl Bills {
     }
 
     /// An owner must learn whether its prices or its runs are the cause of a refusal.
-    pub fn reason(self, by_price: Refusal) -> Refusal {
-        if self.has_excess && by_price != Refusal::Comparison { Refusal::BilledMore } else { by_price }
+    pub fn reason(self, by_price: AwardRefusal) -> AwardRefusal {
+        if self.has_excess && by_price != AwardRefusal::Comparison { AwardRefusal::BilledMore } else { by_price }
     }
 
     /// For a bid above 0.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ciro_domain::access::ClientId;
 use ciro_domain::auction::Bid;
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::{Job, JobId, Price, State, WorkerId};
 
 use super::awards::Awards;
@@ -40,7 +40,7 @@ impl Purses {
         let (least, bid, available) = (needed(lowest), lowest.bid.clone(), self.available[client]);
         let mut others = group.iter().flat_map(|group| &group.sellers).filter(|(worker, _)| !bids.has(**worker));
         let has_cheaper = others.any(|(_, seller)| seller.is_working && seller.needed < least);
-        bids.refuse_if(Refusal::CannotBePaid, |it| needed(it) > available);
+        bids.refuse_if(AwardRefusal::CannotBePaid, |it| needed(it) > available);
         (least > available && !has_cheaper).then_some(bid)
     }
 
@@ -52,7 +52,7 @@ impl Purses {
             let is_stranger = workers.get(&win.worker).is_none_or(|free| !free.worker.standing.is_trusted);
             let rest = available[client].0.checked_sub(job.needed_for_award(win.price, is_stranger).0);
             available.extend(rest.map(|rest| (*client, Price(rest))));
-            rest.is_none().then_some(Refusal::CannotBePaid)
+            rest.is_none().then_some(AwardRefusal::CannotBePaid)
         });
     }
 }

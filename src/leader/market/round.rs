@@ -10,7 +10,7 @@ use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{self, Bid, Bidder, Win};
 use ciro_domain::matching::may_win;
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::resources::Room;
 use ciro_domain::unplaced::{GoingPrice, UnplacedRound, lost};
 use ciro_domain::worker::Worker;
@@ -76,10 +76,13 @@ impl Round {
         let (mut jobs, mut winners) = (self.jobs.iter(), BTreeMap::new());
         awards.drop_by(|win| {
             let Some((job, free)) = jobs.find(|job| job.id == win.job).zip(self.free_workers.get(&win.worker)) else {
-                return Some(Refusal::NoRoom);
+                return Some(AwardRefusal::NoRoom);
             };
             let free: &mut FreeWorker = winners.entry(win.worker).or_insert_with(|| free.clone());
-            free.has_room_for(job, self.at).then(|| free.take(job, self.at)).is_none().then_some(Refusal::NoResources)
+            free.has_room_for(job, self.at)
+                .then(|| free.take(job, self.at))
+                .is_none()
+                .then_some(AwardRefusal::NoResources)
         });
     }
 
@@ -87,7 +90,7 @@ impl Round {
         let (jobs, mut earned) = (self.jobs_by_id(), self.vetting.earned.clone());
         awards.drop_by(|win| {
             let Some((job, free)) = jobs.get(&win.job).zip(self.free_workers.get(&win.worker)) else {
-                return Some(Refusal::NoRoom);
+                return Some(AwardRefusal::NoRoom);
             };
             let refusal = self.vetting.limits.get(&job.id).and_then(|limit| limit.refusal(job, &free.worker, &earned));
             if refusal.is_none() {
@@ -218,7 +221,7 @@ impl Round {
     pub(crate) fn unplaced<'a>(
         &self,
         wins: &[Win],
-        bids: impl Iterator<Item = (&'a Bid, Refusal)>,
+        bids: impl Iterator<Item = (&'a Bid, AwardRefusal)>,
         waits: &BTreeMap<JobId, GoingPrice>,
         answers: usize,
     ) -> Vec<(JobId, UnplacedRound)> {

@@ -1,6 +1,6 @@
 //! The rules that keep bids out of the auction, in their order.
 //!
-//! Each rule has its own file, and each bid that leaves has a [`Refusal`]. `docs/internals/scheduling.md` lists them.
+//! Each rule has its own file, and each bid that leaves has an [`AwardRefusal`]. `docs/internals/scheduling.md` lists them.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -9,7 +9,7 @@ use ciro_domain::JobId;
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::matching::{Class, class};
 use ciro_domain::ranking::units;
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::unplaced::GoingPrice;
 
 use super::awards::Dropped;
@@ -36,7 +36,7 @@ pub(super) struct Memory {
 #[derive(Default)]
 pub(crate) struct Sifted {
     pub kept: Vec<Bid>,
-    pub refused: Vec<(Bid, Refusal)>,
+    pub refused: Vec<(Bid, AwardRefusal)>,
     /// The kept bids that have won in vain.
     pub dropped: Dropped,
     /// The jobs that wait for a cheaper worker.
@@ -60,10 +60,10 @@ pub(super) fn sift(
     }
     for bids in &mut all {
         let (job, group, ceiling) = (bids.job, round.groups.of(bids.job.id), bids.job.ceiling(round.at));
-        bids.refuse_if(Refusal::AboveOffer, |it| ceiling.is_some_and(|most| it.bid.price > most));
-        bids.refuse_if(Refusal::NoResources, |it| it.free.room > 0 && !it.free.has_room_for(job, round.at));
+        bids.refuse_if(AwardRefusal::AboveOffer, |it| ceiling.is_some_and(|most| it.bid.price > most));
+        bids.refuse_if(AwardRefusal::NoResources, |it| it.free.room > 0 && !it.free.has_room_for(job, round.at));
         bids.refuse(|it| round.vetting.refusal(job, &it.free.worker));
-        bids.refuse_if(Refusal::RefusedByServer, |it| job.was_refused_by(&it.free.worker, round.at));
+        bids.refuse_if(AwardRefusal::RefusedByServer, |it| job.was_refused_by(&it.free.worker, round.at));
         if let Some(lowest) = round.purses.refuse_unpayable(bids, group) {
             sifted.unpayable.entry(class(&job.spec)).or_insert(lowest);
         }
@@ -97,7 +97,7 @@ impl Memory {
         self.holders.note(round, wins, now);
         for (win, group) in wins.iter().filter_map(|win| Some((win, round.groups.of(win.job)?))) {
             let is_trusted = round.free_workers.get(&win.worker).is_some_and(|free| free.worker.standing.is_trusted);
-            let is_comparison = !group.has_trusted() && win.evidence.left_out_for == Some(Refusal::Comparison);
+            let is_comparison = !group.has_trusted() && win.evidence.left_out_for == Some(AwardRefusal::Comparison);
             let family = self.record.usages.family_mut(group.like, round.at);
             family.note_award(win.worker, win.job);
             // A free winner counts with the next best bill.
@@ -112,7 +112,7 @@ impl Memory {
 
 impl Sifted {
     /// The kept bids that have won in vain, and those that have lost to a clearly lower bill, with their reasons.
-    pub fn losers(&self, round: &Round, wins: &[Win]) -> Vec<(Bid, Refusal)> {
+    pub fn losers(&self, round: &Round, wins: &[Win]) -> Vec<(Bid, AwardRefusal)> {
         let bills_of = |win: &Win| Some((win.job, win.evidence.ranking.as_ref()?.bids.first()?.bills));
         let won: BTreeMap<_, _> = wins.iter().filter_map(bills_of).collect();
         let by_bill = |bid: &Bid| {
@@ -148,7 +148,8 @@ mod tests {
     fn the_manual_lists_the_refusals_in_their_order() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/scheduling.md");
         let manual = std::fs::read_to_string(path).unwrap();
-        let listed = manual.lines().filter_map(|line| Refusal::parse(line.strip_prefix("| `")?.split('`').next()?));
-        assert_eq!(Vec::from_iter(listed), Refusal::ALL);
+        let listed =
+            manual.lines().filter_map(|line| AwardRefusal::parse(line.strip_prefix("| `")?.split('`').next()?));
+        assert_eq!(Vec::from_iter(listed), AwardRefusal::ALL);
     }
 }

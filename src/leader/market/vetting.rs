@@ -14,7 +14,7 @@ use ciro_domain::feature_level::MARKET;
 use ciro_domain::job::Cause;
 use ciro_domain::lots::Places;
 use ciro_domain::matching::may_win;
-use ciro_domain::refusal::{Refusal, UNEARNED_JOBS};
+use ciro_domain::refusal::{AwardRefusal, UNEARNED_JOBS};
 use ciro_domain::resources::Room;
 use ciro_domain::{Job, JobId, State, Worker, WorkerId, WorkerView};
 
@@ -104,12 +104,12 @@ impl Doubt {
     pub const NEW: Self = Self { same_owner: 0, keeps_failing: false, tries: 0, unearned: Unearned::ForNew };
 
     /// The weightiest reason for which this is more than `most`.
-    fn beyond(self, most: Self) -> Option<Refusal> {
+    fn beyond(self, most: Self) -> Option<AwardRefusal> {
         (self > most).then_some(match () {
-            () if self.same_owner > most.same_owner => Refusal::SameOwner,
-            () if self.keeps_failing && !most.keeps_failing => Refusal::KeepsFailing,
-            () if self.tries > most.tries => Refusal::HasTried,
-            () => Refusal::Unearned,
+            () if self.same_owner > most.same_owner => AwardRefusal::SameOwner,
+            () if self.keeps_failing && !most.keeps_failing => AwardRefusal::KeepsFailing,
+            () if self.tries > most.tries => AwardRefusal::HasTried,
+            () => AwardRefusal::Unearned,
         })
     }
 }
@@ -151,12 +151,12 @@ impl Limit {
         if worker.standing.is_trusted { 0 } else { same_address.count() + also_new.count() }
     }
 
-    pub fn refusal(&self, job: &Job, worker: &Worker, earned: &EarnedSlots) -> Option<Refusal> {
+    pub fn refusal(&self, job: &Job, worker: &Worker, earned: &EarnedSlots) -> Option<AwardRefusal> {
         self.doubt_about(job, worker, earned.judge(worker, is_last_attempt(job))).beyond(self.doubt)
     }
 
     /// Why the worker could get no other job of this job's class.
-    pub fn refusal_for_class(&self, worker: &Worker, earned: &EarnedSlots) -> Option<Refusal> {
+    pub fn refusal_for_class(&self, worker: &Worker, earned: &EarnedSlots) -> Option<AwardRefusal> {
         Doubt { unearned: earned.judge(worker, false), ..Doubt::default() }.beyond(self.doubt)
     }
 
@@ -267,9 +267,9 @@ impl Vetting {
     }
 
     /// Why a bid of this worker does not count for a job of the round.
-    pub(super) fn refusal(&self, job: &Job, worker: &Worker) -> Option<Refusal> {
+    pub(super) fn refusal(&self, job: &Job, worker: &Worker) -> Option<AwardRefusal> {
         if !self.has_place(job, worker) {
-            return Some(Refusal::NoPlaceInLot);
+            return Some(AwardRefusal::NoPlaceInLot);
         }
         self.limits.get(&job.id)?.refusal(job, worker, &self.earned)
     }

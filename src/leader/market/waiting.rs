@@ -10,7 +10,7 @@ use ciro_base::soft_state::Refused;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::matching::{Class, class};
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::worker::Worker;
 use ciro_domain::{Job, JobId, State, Timestamp, WorkerId};
 
@@ -123,7 +123,7 @@ impl<'a> Awaited<'a> {
     }
 
     /// The first jobs of a scan name all their workers, and later ones only one.
-    fn note(&self, job: &Job, class: Option<Class>, refusals: &[(WorkerId, Refusal)]) {
+    fn note(&self, job: &Job, class: Option<Class>, refusals: &[(WorkerId, AwardRefusal)]) {
         let mut refused = self.refused.borrow_mut();
         let most = if refused.len() < NOTES_MAX / 4 { NOTES_MAX / 4 } else { usize::from(refused.len() < NOTES_MAX) };
         let noted = refusals.iter().take(most);

@@ -28,7 +28,7 @@ pub(super) struct ChainAnswers {
 
 /// Why a node refused a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum TransactionRefusal {
     /// The nonce is used, maybe by this very transaction: the chain is asked for its hash.
     NonceUsed,
     /// The fee is too low, because prices rose or another transaction has the same nonce.
@@ -49,7 +49,7 @@ pub(super) struct SendStatus {
     pub last_sent: Option<Duration>,
     /// A node has confirmed that it has the transaction.
     pub accepted: bool,
-    pub refused: Option<Refusal>,
+    pub refused: Option<TransactionRefusal>,
     /// Consecutive refusals.
     pub refusals: u32,
     /// How long the chain's answers have contradicted the log: the transaction is unknown although its nonce is used or
@@ -115,14 +115,14 @@ impl Rules {
         let (Some(first), Some(last)) = (status.first_sent, status.last_sent) else { return Decision::Send };
         let more = tracked_nonce.tries.len() < TRIES_MAX;
         match status.refused {
-            Some(Refusal::FeeTooLow) if more => {
+            Some(TransactionRefusal::FeeTooLow) if more => {
                 // Prices change with each block. The pause grows so that some versions are left when a node has seen
                 // the new price.
                 let made = u32::try_from(tracked_nonce.tries.len()).unwrap_or(u32::MAX);
                 let pause = self.retry.saturating_mul(made.saturating_sub(1));
                 return if last >= pause { Decision::Replace } else { Decision::Wait };
             }
-            Some(Refusal::Final) if status.refusals >= FINAL_MAX => return Decision::Abandon,
+            Some(TransactionRefusal::Final) if status.refusals >= FINAL_MAX => return Decision::Abandon,
             _ => {}
         }
         if status.accepted && more && first >= self.replace {

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use ciro_domain::chain::Felt;
 
-use super::nonce_decision::{Refusal, SendStatus};
+use super::nonce_decision::{SendStatus, TransactionRefusal};
 
 #[derive(Debug, Default)]
 pub(super) struct SendHistory(BTreeMap<u64, NonceHistory>);
@@ -21,7 +21,7 @@ pub(super) struct NonceHistory {
     first_sent: Option<Instant>,
     last_sent: Option<Instant>,
     accepted: bool,
-    refused: Option<Refusal>,
+    refused: Option<TransactionRefusal>,
     refusals: u32,
     contradicted: Option<Instant>,
 }
@@ -110,7 +110,7 @@ impl NonceHistory {
     }
 
     /// `known`: the node has this very transaction.
-    pub fn refused(&mut self, refusal: Refusal, known: bool) {
+    pub fn refused(&mut self, refusal: TransactionRefusal, known: bool) {
         self.accepted |= known;
         self.refused = Some(refusal);
         self.refusals = self.refusals.saturating_add(1);

@@ -19,7 +19,7 @@ use super::bisect::{self, Culprit, Estimator, Found};
 use super::escrow_budget::{escrow_low_reason, payment};
 use super::fee_budget::{Blame, FeeBudget, Shortage, blame};
 use super::gas_estimates::{GasEstimates, at_prices};
-use super::nonce_decision::Refusal;
+use super::nonce_decision::TransactionRefusal;
 use super::plan::Plan;
 use super::stage_calls::SettlementContext;
 use super::{BLOCKED_PAUSE, Environment, Error, GATHER, IN_FLIGHT, POLL, POLL_MAX, Pause, RETRY_DELAY, Settler};
@@ -304,7 +304,9 @@ impl<E: Environment> Settler<E> {
     async fn bounds_now(&self, newest: &Transaction) -> Bounds {
         let refused = self.send_history.status(newest.nonce, self.env.now()).refused;
         let estimate = match refused {
-            Some(Refusal::FeeTooLow) => self.env.estimate(newest.nonce, &newest.lead, &newest.items).await.ok(),
+            Some(TransactionRefusal::FeeTooLow) => {
+                self.env.estimate(newest.nonce, &newest.lead, &newest.items).await.ok()
+            }
             _ => None,
         };
         let bounds = estimate.map_or(newest.bounds, |estimate| estimate.bounds);
@@ -383,7 +385,7 @@ impl<E: Environment> Settler<E> {
     fn alarm_refused(&mut self, nonce: u64, refused: &chain::RejectedTransaction) {
         let what = format!("the Starknet node refuses the transaction with nonce {nonce}: {}", refused.detail);
         let (alarm, text) = match refusal(&refused.kind) {
-            Refusal::NonceUsed | Refusal::FeeTooLow => return,
+            TransactionRefusal::NonceUsed | TransactionRefusal::FeeTooLow => return,
             _ if refused.kind == RejectionKind::InsufficientBalance => {
                 (AlarmKind::BalanceLow, format!("{what}. Send STRK to the account: `blockchain account fund-hint`"))
             }
@@ -402,11 +404,11 @@ pub(super) fn is_idle(stage: Stage, code: &str) -> bool {
     }
 }
 
-fn refusal(kind: &RejectionKind) -> Refusal {
+fn refusal(kind: &RejectionKind) -> TransactionRefusal {
     match kind {
-        RejectionKind::NonceUsed | RejectionKind::Duplicate => Refusal::NonceUsed,
-        RejectionKind::InsufficientBounds | RejectionKind::Underpriced => Refusal::FeeTooLow,
-        RejectionKind::InsufficientBalance | RejectionKind::BadSignature => Refusal::Retryable,
-        RejectionKind::Reverting(_) | RejectionKind::Other | RejectionKind::TooMuchGas => Refusal::Final,
+        RejectionKind::NonceUsed | RejectionKind::Duplicate => TransactionRefusal::NonceUsed,
+        RejectionKind::InsufficientBounds | RejectionKind::Underpriced => TransactionRefusal::FeeTooLow,
+        RejectionKind::InsufficientBalance | RejectionKind::BadSignature => TransactionRefusal::Retryable,
+        RejectionKind::Reverting(_) | RejectionKind::Other | RejectionKind::TooMuchGas => TransactionRefusal::Final,
     }
 }

@@ -32,13 +32,13 @@ const HALVINGS: u32 = 8;
 /// What this leader has tried in vain.
 #[derive(Default)]
 pub(super) struct VaultAttempts {
-    refused: BTreeMap<Felt, Refusal>,
+    refused: BTreeMap<Felt, TotalRefusal>,
     /// The last call that was sent, and how often in a row before. It costs gas, also if it changes nothing.
     last: Option<(Call, u32)>,
     not_before: Option<Instant>,
 }
 
-struct Refusal {
+struct TotalRefusal {
     code: String,
     times: u32,
     until: Instant,
@@ -100,11 +100,11 @@ impl VaultAttempts {
 
     fn note_refused(&mut self, payee: Felt, code: String, now: Instant) {
         let times = self.refused.get(&payee).map_or(0, |refusal| refusal.times) + 1;
-        self.refused.insert(payee, Refusal { code, times, until: now + pause_after(times) });
+        self.refused.insert(payee, TotalRefusal { code, times, until: now + pause_after(times) });
     }
 
     fn alarm(&self) -> Option<String> {
-        let (payee, Refusal { code, .. }) = self.refused.first_key_value()?;
+        let (payee, TotalRefusal { code, .. }) = self.refused.first_key_value()?;
         Some(format!(
             "the token refuses the payout to {payee} ({code}); refused payees in all: {}. They are tried again, and the \
              others are paid",

@@ -4,7 +4,7 @@
 //! Modelled: the bytes of checkpoints, the client that reads a stream, and the leader's scan for children.
 
 use ciro_base::model::answer::Flaw;
-use ciro_base::model::refusal::Refusal;
+use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_domain::checkpoints::{Content, Save, SaveCommand};
 use ciro_domain::dependencies::{ChildCommand, EndedParent, Verdict};
 use ciro_domain::extension::{JobExtension, WorkerExtension};
@@ -51,7 +51,7 @@ impl World {
         let terms = self.nodes[node].state.worker(result.worker).map(|it| it.capabilities.model_terms(MODEL));
         if is_answer && result.job.0[1].is_multiple_of(3) && terms.is_some_and(|it| it.context_length == SHORT_CONTEXT)
         {
-            return vec![Flaw::Error(Refusal::new(400, b"the prompt exceeds the context")).command(result)];
+            return vec![Flaw::Error(ModelRequestRefusal::new(400, b"the prompt exceeds the context")).command(result)];
         }
         let output = if result.job.0[0].is_multiple_of(2) { 700 } else { u32::MAX };
         is_answer.then(|| Usage { input: Some(output), output }.command(result)).into_iter().chain([report]).collect()

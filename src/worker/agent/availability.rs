@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ciro_base::clock;
-use ciro_base::model::refusal::Refusal;
+use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire::proto::mesh::v1::Pause;
 use ciro_domain::container::NO_IMAGE_GPUS;
@@ -30,7 +30,7 @@ impl Agent {
             return self.note_lack_of_room(key.0);
         }
         let of_model = model.map(UnavailableType::kind_of_model);
-        let refusal = model.and_then(|_| Refusal::parse(&failure.detail));
+        let refusal = model.and_then(|_| ModelRequestRefusal::parse(&failure.detail));
         if let Some(secs) = refusal.as_ref().and_then(|refusal| refusal.retry_after_secs) {
             let length = Duration::from_secs(secs.min(ASKED_PAUSE_MAX_SECS).into());
             self.pause(of_model.clone(), length, "the server has answered with Retry-After".to_owned());

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use ciro_base::model::refusal::{READ_MAX, Refusal};
+use ciro_base::model::refusal::{ModelRequestRefusal, READ_MAX};
 use ciro_base::{egress, wire};
 use parking_lot::Mutex;
 use reqwest::header::{CONNECTION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
@@ -191,7 +191,8 @@ async fn refused(mut response: Response, is_of_model: bool) -> Failure {
     }
     let asked = response.headers().get(RETRY_AFTER).filter(|_| is_of_model);
     let retry_after_secs = asked.and_then(|secs| secs.to_str().ok()?.parse().ok());
-    let refusal = Refusal { retry_after_secs, ..Refusal::new(response.status().as_u16(), &body) };
+    let refusal =
+        ModelRequestRefusal { retry_after_secs, ..ModelRequestRefusal::new(response.status().as_u16(), &body) };
     let detail = refusal.detail();
     match refusal.status {
         401 | 402 | 407 => Failure::of_job_type("http_status", detail),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::unplaced::{GoingPrice, LostBid, UnplacedRound, Why};
 use ciro_domain::{Job, Timestamp};
 use serde::Serialize;
@@ -139,7 +139,7 @@ impl LostBody {
     fn of(job: &Job, bid: &LostBid, workers: &[RankedWorker]) -> Self {
         let (why, detail) = match &bid.why {
             Why::Unfit(lack) => ("unfit", lack.to_string()),
-            Why::Refused(Refusal::AboveOffer) => ("too_dear", too_dear(job, bid)),
+            Why::Refused(AwardRefusal::AboveOffer) => ("too_dear", too_dear(job, bid)),
             Why::Refused(refusal) => (kind_of(*refusal), refusals::describe(*refusal, bid.worker, workers)),
         };
         let (worker_id, price) = (bid.worker.to_string(), bid.price.to_string());
@@ -147,25 +147,25 @@ impl LostBody {
     }
 }
 
-fn kind_of(refusal: Refusal) -> &'static str {
+fn kind_of(refusal: AwardRefusal) -> &'static str {
     match refusal {
-        Refusal::AboveOffer
-        | Refusal::CannotBePaid
-        | Refusal::AboveGoingPrice
-        | Refusal::DearerBill
-        | Refusal::BilledMore => "too_dear",
-        Refusal::NoResources | Refusal::Outbid | Refusal::NoRoom => "no_room",
-        Refusal::NoPlaceInLot
-        | Refusal::SameOwner
-        | Refusal::KeepsFailing
-        | Refusal::HasTried
-        | Refusal::Unearned
-        | Refusal::RefusedByServer
-        | Refusal::LastAttempt
-        | Refusal::Comparison
-        | Refusal::LacksData
-        | Refusal::TrialOfAnother
-        | Refusal::Unsigned => "unfit",
+        AwardRefusal::AboveOffer
+        | AwardRefusal::CannotBePaid
+        | AwardRefusal::AboveGoingPrice
+        | AwardRefusal::DearerBill
+        | AwardRefusal::BilledMore => "too_dear",
+        AwardRefusal::NoResources | AwardRefusal::Outbid | AwardRefusal::NoRoom => "no_room",
+        AwardRefusal::NoPlaceInLot
+        | AwardRefusal::SameOwner
+        | AwardRefusal::KeepsFailing
+        | AwardRefusal::HasTried
+        | AwardRefusal::Unearned
+        | AwardRefusal::RefusedByServer
+        | AwardRefusal::LastAttempt
+        | AwardRefusal::Comparison
+        | AwardRefusal::LacksData
+        | AwardRefusal::TrialOfAnother
+        | AwardRefusal::Unsigned => "unfit",
     }
 }
 

@@ -1,7 +1,7 @@
 //! Names the rule by which the leader keeps a waiting job from a free worker.
 
 use ciro_domain::matching::class;
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::unplaced::{UnplacedRound, Why};
 use ciro_domain::{Job, WorkerId};
 
@@ -16,14 +16,14 @@ pub fn note(context: &Context, job: &Job, heard: Option<&UnplacedRound>, workers
 }
 
 /// The cheapest bid that a rule has refused. The job's own reason already covers a lack of room or of money.
-fn refused_bid(round: &UnplacedRound) -> Option<(WorkerId, Refusal)> {
+fn refused_bid(round: &UnplacedRound) -> Option<(WorkerId, AwardRefusal)> {
     round.cheapest.iter().find_map(|bid| match bid.why {
-        Why::Refused(Refusal::NoRoom | Refusal::Outbid | Refusal::AboveOffer) | Why::Unfit(_) => None,
+        Why::Refused(AwardRefusal::NoRoom | AwardRefusal::Outbid | AwardRefusal::AboveOffer) | Why::Unfit(_) => None,
         Why::Refused(why) => Some((bid.worker, why)),
     })
 }
 
-pub fn describe(why: Refusal, worker: WorkerId, workers: &[RankedWorker]) -> String {
+pub fn describe(why: AwardRefusal, worker: WorkerId, workers: &[RankedWorker]) -> String {
     let known = workers.iter().find(|(known, _)| known.id == worker);
     why.describe(known.map(|(worker, _)| &**worker))
 }

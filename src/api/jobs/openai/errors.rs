@@ -1,6 +1,6 @@
 //! Errors in the form of OpenAI's API: the usual problem, with the member `error` that its clients read.
 
-use ciro_base::model::refusal::Refusal;
+use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_domain::Job;
 use ciro_domain::models::ModelPath;
 use serde_json::{Value, json};
@@ -23,7 +23,7 @@ pub(super) fn was_refused(job: &Job) -> bool {
 /// Why a job has no result.
 pub(super) fn of_job(job: &Job) -> Problem {
     let (code, detail) = job.error.as_ref().map_or(("", ""), |error| (error.code.as_str(), error.detail.as_str()));
-    let refusal = Refusal::parse(detail).filter(|_| job.has_server_error());
+    let refusal = ModelRequestRefusal::parse(detail).filter(|_| job.has_server_error());
     match refusal {
         _ if code == REFUSED_BY_WORKER => Problem::new(Code::ModelRefused, detail),
         Some(refusal) if OF_REQUEST.contains(&refusal.status) => Problem::new(Code::ModelRefused, detail),
@@ -33,9 +33,10 @@ pub(super) fn of_job(job: &Job) -> Problem {
 }
 
 /// The error of a model's server, if the problem is one.
-fn refusal_in(problem: &Problem) -> Option<Refusal> {
+fn refusal_in(problem: &Problem) -> Option<ModelRequestRefusal> {
     let is_of_server = matches!(problem.code, Code::ModelRefused | Code::ModelFailed);
-    Refusal::parse(&problem.detail).filter(|refusal| is_of_server && !OF_CREDENTIALS.contains(&refusal.status))
+    ModelRequestRefusal::parse(&problem.detail)
+        .filter(|refusal| is_of_server && !OF_CREDENTIALS.contains(&refusal.status))
 }
 
 /// The event that ends a stream.

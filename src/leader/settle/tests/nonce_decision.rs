@@ -62,7 +62,7 @@ fn sent(first: u64, last: u64) -> SendStatus {
     SendStatus { first_sent: secs(first), last_sent: secs(last), accepted: true, ..SendStatus::default() }
 }
 
-fn refused(refusal: Refusal, refusals: u32) -> SendStatus {
+fn refused(refusal: TransactionRefusal, refusals: u32) -> SendStatus {
     SendStatus { accepted: false, refused: Some(refusal), refusals, ..sent(2, 2) }
 }
 
@@ -89,14 +89,32 @@ fn what_waits() {
         ("does not land, whatever it pays", most, answers(NONCE), sent(60, 2), Decision::Wait),
         ("does not land, and is dropped", most, answers(NONCE), sent(60, 10), Decision::Send),
         ("nobody took it, so paying more is no help", 1, answers(NONCE), unheard(60), Decision::Send),
-        ("prices rose", 1, answers(NONCE), refused(Refusal::FeeTooLow, 1), Decision::Replace),
-        ("prices rose again", 3, answers(NONCE), refused(Refusal::FeeTooLow, 1), Decision::Replace),
-        ("prices rose again, before a block came", 4, answers(NONCE), refused(Refusal::FeeTooLow, 1), Decision::Wait),
-        ("prices rose for the last time", most, answers(NONCE), refused(Refusal::FeeTooLow, 1), Decision::Send),
-        ("the account is empty", 1, answers(NONCE), refused(Refusal::Retryable, 9), Decision::Send),
-        ("the nonce is said to be used", 1, answers(NONCE), refused(Refusal::NonceUsed, 1), Decision::Send),
-        ("refused for good, perhaps by one node", 1, answers(NONCE), refused(Refusal::Final, 2), Decision::Send),
-        ("refused for good", 1, answers(NONCE), refused(Refusal::Final, 3), Decision::Abandon),
+        ("prices rose", 1, answers(NONCE), refused(TransactionRefusal::FeeTooLow, 1), Decision::Replace),
+        ("prices rose again", 3, answers(NONCE), refused(TransactionRefusal::FeeTooLow, 1), Decision::Replace),
+        (
+            "prices rose again, before a block came",
+            4,
+            answers(NONCE),
+            refused(TransactionRefusal::FeeTooLow, 1),
+            Decision::Wait,
+        ),
+        (
+            "prices rose for the last time",
+            most,
+            answers(NONCE),
+            refused(TransactionRefusal::FeeTooLow, 1),
+            Decision::Send,
+        ),
+        ("the account is empty", 1, answers(NONCE), refused(TransactionRefusal::Retryable, 9), Decision::Send),
+        ("the nonce is said to be used", 1, answers(NONCE), refused(TransactionRefusal::NonceUsed, 1), Decision::Send),
+        (
+            "refused for good, perhaps by one node",
+            1,
+            answers(NONCE),
+            refused(TransactionRefusal::Final, 2),
+            Decision::Send,
+        ),
+        ("refused for good", 1, answers(NONCE), refused(TransactionRefusal::Final, 3), Decision::Abandon),
         ("another node may not have it yet", 1, answers(NONCE + 1), contradicted(2), Decision::Wait),
         ("somebody else used its nonce", 1, answers(NONCE + 1), contradicted(3), Decision::Abandon),
         (
@@ -172,7 +190,12 @@ fn a_reason_that_is_kept_cut_is_the_same() {
 
 fn any_status() -> impl Strategy<Value = SendStatus> {
     let time = || proptest::option::of((0u64..200).prop_map(Duration::from_secs));
-    let refusals = vec![Refusal::NonceUsed, Refusal::FeeTooLow, Refusal::Retryable, Refusal::Final];
+    let refusals = vec![
+        TransactionRefusal::NonceUsed,
+        TransactionRefusal::FeeTooLow,
+        TransactionRefusal::Retryable,
+        TransactionRefusal::Final,
+    ];
     let refused = proptest::option::of(proptest::sample::select(refusals));
     (any::<bool>(), time(), time(), any::<bool>(), refused, 0u32..9, time()).prop_map(
         |(unsent, first_sent, last_sent, accepted, refused, refusals, contradicted)| SendStatus {
@@ -203,7 +226,7 @@ proptest! {
             prop_assert!(!matches!(decision, Decision::Send | Decision::Replace));
         }
         if decision == Decision::Abandon && nonce <= NONCE && !gap && !(orphan && status.unsent) {
-            prop_assert_eq!(status.refused, Some(Refusal::Final));
+            prop_assert_eq!(status.refused, Some(TransactionRefusal::Final));
         }
         if decision == Decision::Replace {
             prop_assert!(tries < TRIES_MAX as u64);

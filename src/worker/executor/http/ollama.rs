@@ -14,7 +14,7 @@ mod native;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ciro_base::model::refusal::Refusal;
+use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_base::model::request::Demand;
 use ciro_domain::models::{HTTP_STATUS, ModelPath};
 use reqwest::RequestBuilder;
@@ -206,7 +206,10 @@ fn too_long(path: ModelPath, context: u32) -> Failure {
     let message = format!("the prompt is too long for this worker's context of {context} tokens");
     let error =
         json!({"message": message, "type": "invalid_request_error", "param": param, "code": "context_length_exceeded"});
-    Failure::permanent(HTTP_STATUS, Refusal::new(400, json!({"error": error}).to_string().as_bytes()).detail())
+    Failure::permanent(
+        HTTP_STATUS,
+        ModelRequestRefusal::new(400, json!({"error": error}).to_string().as_bytes()).detail(),
+    )
 }
 
 #[cfg(test)]

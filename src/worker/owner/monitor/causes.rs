@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{Pause, RefusedJob, Standing};
-use ciro_domain::refusal::Refusal;
+use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::reputation::FLOOR;
 
 use crate::bids::skip::Skip;
@@ -95,7 +95,7 @@ pub(super) fn of_market(
         types.into_iter().map(|(skip, types)| of_skip(skip, types, activity, market)).collect();
     if let Some(RefusedJob { r#type: kind, code, reason }) = &standing.refused {
         causes.push(Cause::new(code, format!("the leader has kept a {kind} job from this worker, because {reason}")));
-        if code == Refusal::BilledMore.as_str() {
+        if code == AwardRefusal::BilledMore.as_str() {
             // Its prices may be the lowest, so a comparison of prices would mislead.
             return causes;
         }
