@@ -1,5 +1,6 @@
 //! A cluster is upgraded node by node under load, and downgraded again as long as its feature level allows that.
 
+mod people;
 mod under_way;
 
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use ciro_domain::{Digest, feature_level};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use self::people::People;
 use self::under_way::UnderWay;
 use crate::harness::client::Mark;
 use crate::harness::cluster::Cluster;
@@ -91,6 +93,12 @@ async fn the_release_with_level_5_is_replaced_under_load_and_nothing_is_lost() {
     replace_release("CIRO_TEST_LEVEL5_BUILD", 5).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
+async fn the_release_with_level_6_is_replaced_under_load_and_nothing_is_lost() {
+    replace_release("CIRO_TEST_LEVEL6_BUILD", 6).await;
+}
+
 /// The documented upgrade, from the release whose directory is in `variable`. Nodes and workers keep their directories,
 /// command lines and configuration files. The level is raised while all workers are old.
 async fn replace_release(variable: &str, first_level: u32) {
@@ -100,7 +108,7 @@ async fn replace_release(variable: &str, first_level: u32) {
         raise_to(&cluster, first_level).await;
     }
     let jobs = Counted::start(&cluster, 2);
-    let long = Mark { timeout_secs: 600, ..cluster.client.mark(500.0) };
+    let long = Mark { timeout_secs: 1_200, ..cluster.client.mark(1_000.0) };
     let long = cluster.client.submit(0, &long).await;
     cluster.client.in_state(0, &long.id, "running", secs(20)).await;
     // The Python package came with level 3.
@@ -109,8 +117,11 @@ async fn replace_release(variable: &str, first_level: u32) {
         std::env::var_os(variable).expect("a Python with the old package").into()
     });
     let under_way = if first_level >= 4 { Some(UnderWay::start(&mut cluster, first_level).await) } else { None };
-    let mut script = OldScript { program: older.join("ciro-coordinator"), python, submitted: vec![] };
-    script.run(&cluster);
+    let mut script = OldScript { program: older.join("ciro-coordinator"), python, submitted: vec![], people: None };
+    if let Some(python) = script.python.clone().filter(|_| first_level >= 6) {
+        script.people = Some(People::start(&mut cluster, script.program.clone(), python).await);
+    }
+    script.run(&cluster).await;
 
     cluster.take_this_build();
     let mut old = vec![0, 1, 2];
@@ -119,17 +130,20 @@ async fn replace_release(variable: &str, first_level: u32) {
         let follower = old.iter().position(|node| *node != leader);
         let next = old.remove(follower.unwrap_or(0));
         rebuild(&mut cluster, &[next], &feature_level::NEWEST.to_string()).await;
-        script.run(&cluster);
+        script.run(&cluster).await;
     }
     for level in first_level + 1..=feature_level::NEWEST {
         raise_to(&cluster, level).await;
-        script.run(&cluster);
+        script.run(&cluster).await;
     }
     // Today's command line gives the job a name, which the first submission lacks.
     assert_eq!(submit_file(&coordinator(), &cluster, 0), script.submitted[0]);
     let job = cluster.client.in_state(0, &long.id, "running", secs(20)).await;
     assert_eq!((&job["attempt"], cluster.executions(&long.name)), (&json!(1), 1), "{job}");
 
+    if let Some(people) = script.people {
+        people.finish(&mut cluster).await;
+    }
     if let Some(under_way) = under_way {
         under_way.finish(&mut cluster).await;
     }
@@ -157,11 +171,12 @@ struct OldScript {
     program: PathBuf,
     python: Option<PathBuf>,
     submitted: Vec<String>,
+    people: Option<People>,
 }
 
 impl OldScript {
     /// Repeats all earlier submissions, which stay one job each, and takes a new job to its output.
-    fn run(&mut self, cluster: &Cluster) {
+    async fn run(&mut self, cluster: &Cluster) {
         for (number, id) in self.submitted.iter().enumerate() {
             assert_eq!(&submit_file(&self.program, cluster, number), id);
         }
@@ -174,6 +189,9 @@ impl OldScript {
         if let Some(python) = &self.python {
             let version = run(clean(self.program.clone()).arg("-V"));
             run(clean(python.clone()).args(["-c", include_str!("upgrade.py"), &cluster.api(number % 3), &version]));
+        }
+        if let Some(people) = &mut self.people {
+            people.repeat(cluster).await;
         }
         self.submitted.push(id);
     }

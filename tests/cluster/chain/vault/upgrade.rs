@@ -1,4 +1,4 @@
-//! A cluster of version 0.4.0 is upgraded while it has reservations, owes money, and has a deposit under notice.
+//! A cluster of a release is upgraded while it has reservations, owes money, and has a deposit under notice.
 
 use std::path::PathBuf;
 
@@ -41,11 +41,21 @@ async fn start_long_jobs(cluster: &mut Cluster, token: &str) -> PathBuf {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build, and starknet-devnet"]
 async fn chain_the_money_of_the_release_with_level_5_is_exact_after_its_upgrade() {
+    upgrade_with_money("CIRO_TEST_LEVEL5_BUILD", 5).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build, and starknet-devnet"]
+async fn chain_the_money_of_the_release_with_level_6_is_exact_after_its_upgrade() {
+    upgrade_with_money("CIRO_TEST_LEVEL6_BUILD", 6).await;
+}
+
+async fn upgrade_with_money(variable: &str, first_level: u32) {
     let tasks = Tasks::new();
     // The clock of this devnet is moved.
     let devnet = Devnet::start(Kind::Fleeting).await;
     let mut site = Site::open(&devnet, &tasks).await;
-    site.older_build = Some(PathBuf::from(std::env::var_os("CIRO_TEST_LEVEL5_BUILD").expect("its programs")));
+    site.older_build = Some(PathBuf::from(std::env::var_os(variable).expect("its programs")));
     let mut cluster = site.cluster(2, NEVER).await;
     let [stays, leaves] = <[String; 2]>::try_from(site.clients(&cluster, 2)).unwrap();
     site.run(&cluster, &leaves, 5 * JOBS).await;
@@ -62,7 +72,9 @@ async fn chain_the_money_of_the_release_with_level_5_is_exact_after_its_upgrade(
         rebuild(&mut cluster, &[node], &NEWEST.to_string()).await;
         site.run(&cluster, &stays, JOBS).await;
     }
-    raise_to(&cluster, NEWEST).await;
+    for level in first_level + 1..=NEWEST {
+        raise_to(&cluster, level).await;
+    }
     site.run(&cluster, &stays, JOBS).await;
 
     assert_eq!(reserved(&cluster), 2 * PRICE);
