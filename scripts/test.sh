@@ -39,13 +39,15 @@ RUN=$ROOT/run/test-$$
 #   first      runs before the others
 #   computes   has no time limits, and runs at idle priority beside the next kind
 #   waits      leaves the CPUs idle for much of its time
-#   last       runs afterwards with nothing beside it, in this order, and does not begin after CIRO_TEST_LATE_SECS
+#   essential  tests money or users' code. It runs afterwards with nothing beside it, however late it is
+#   last       follows in this order, also with nothing beside it, and does not begin after CIRO_TEST_LATE_SECS
 TABLE=(
   {format,build}:quick:first
   {scripts,go,alerts,python_lints,contracts,clippy,seeds}:rest:computes
   {unit,smoke}:quick:waits
   {timers,disks,integration,scenarios,broker}:rest:waits
-  {payment,alone,python,chaos,demo,containers,ui}:rest:last
+  {payment,python,containers}:rest:essential
+  {alone,chaos,demo,ui}:rest:last
   {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
   {gpus,model_servers,remote_shell,pools,windows}:all:last
   {confined,manifests,kubelet,compose,brokers,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
@@ -96,8 +98,8 @@ step_scripts() {
 only_last_steps_are_skipped_when_late() {
   local said
   said=$(CIRO_TEST_LATE_SECS=0 && RUN=$RUN/late && LOG=$RUN/log && TESTS=$RUN/none && PLACE=foreground && mkdir "$RUN" &&
-    step_format() { true; } && step_ui() { false; } && run_steps format ui >/dev/null && verdict_of format && say_unchecked ui)
-  [[ $said = ok*'ui: THIS STEP WAS NOT RUN'* ]] || { say "a late run must run format, and warn that it skips ui, but it says: $said"; return 1; }
+    step_python() { true; } && step_ui() { false; } && run_steps ui python >/dev/null && verdict_of python && say_unchecked ui)
+  [[ $said = ok*'ui: THIS STEP WAS NOT RUN'* ]] || { say "a late run must run python, and warn that it skips ui, but it says: $said"; return 1; }
 }
 
 # The load generator for etcd and NATS.

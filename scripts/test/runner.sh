@@ -29,7 +29,7 @@ run_steps() {
   else
     for name in "${computing[@]}" "${waiting[@]}"; do run_step "$name"; done
   fi
-  for name in $(of_kind last "$@"); do run_step "$name"; done
+  for name in $(of_kind essential "$@") $(of_kind last "$@"); do run_step "$name"; done
 }
 
 run_step() {
