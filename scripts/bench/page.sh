@@ -133,7 +133,7 @@ factor() { value "$1" ".results.$2 | round / 100 | tostring"; }
 relative() {
   printf '%s ± %s times its %s/s' "$(factor "$1" percent)" "$(factor "$1" 'standard_error | ceil')" "$(rate "$1" .results.second_mean)"
 }
-cpu_per_job() { printf '%s µs; %s µs' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
+cpu_per_job() { printf '%s µs (%s µs of the whole machine)' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
 counts_per_job() { value "$1" '.results | [.entries_per_job, .rounds_per_job, .syncs_per_job | tostring] | join(", ")'; }
 share() { value idle ".results.$1_percent_of_a_core * 100 | round / 100 | tostring"; }
 end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finish_latency.p50_us)" "$(ms "$1" .results.submit_to_finish_latency.p99_us)"; }
@@ -156,8 +156,8 @@ peers_table() {
   row 'jobs of `sha256sum`, from submission to result' hyperqueue "$(rate hyperqueue .results.first_mean)/s"
   row "relative to HyperQueue $HYPERQUEUE_VERSION, which replicates nothing" hyperqueue "$(relative hyperqueue)"
   row 'relative to `xargs -P`, in rounds of their own' xargs "$(relative xargs)"
-  row 'CPU time for a submit: of the nodes; of the machine' beside_etcd "$(cpu_per_job beside_etcd)"
-  row 'CPU time for a no-op job: of the nodes; of the machine' beside_nats "$(cpu_per_job beside_nats)"
+  row 'CPU time of the nodes for a submit' beside_etcd "$(cpu_per_job beside_etcd)"
+  row 'CPU time of the nodes for a no-op job' beside_nats "$(cpu_per_job beside_nats)"
   row 'log entries, auction rounds and disk syncs of all nodes for a no-op job' beside_nats "$(counts_per_job beside_nats)"
   row 'log entries, auction rounds and disk syncs of all nodes for a job of `sha256sum`' beside_xargs "$(counts_per_job beside_xargs)"
   row 'a lone no-op job, from its submission to its end' lone_job "$(end_to_end lone_job)"

@@ -189,7 +189,7 @@ impl Probe {
         if enforces_charge_limit == Some(false) && self.handle.options().charge_clients {
             warn!(
                 "this contract charges the cluster's account if a client lowers its charge limit while its job is \
-                 being registered: move to a new contract (docs/guides/settlement.md)"
+                 being registered: move to a new contract (docs/reference/settlement.md)"
             );
         }
         Ok(*self.class.insert(Class { hash, version, enforces_charge_limit }))
