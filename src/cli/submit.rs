@@ -12,6 +12,7 @@ mod parents;
 mod resume;
 mod script;
 mod sender;
+mod sending;
 pub(crate) mod submission_log;
 pub(crate) mod timeout_risk;
 mod trust;
@@ -22,24 +23,17 @@ pub(crate) mod wasm;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ciro_base::clock;
 use ciro_submission::spec_file;
-use futures::{StreamExt, stream};
-use indicatif::ProgressBar;
 use serde_json::{Map, Value, json};
 
 use self::files::Source;
-use self::outcome::Outcome;
-use self::sender::{Item, Sender};
+use self::sending::{submit, wait_each};
 use self::submission_log::SubmissionLog;
-use self::unfinished::Unfinished;
 use super::Remote;
 use super::error::Failure;
 use crate::connection::client::Client;
 use crate::jobs::awaited_end::AwaitedEnd;
 use crate::jobs::wait;
-use crate::terminal::output;
-use crate::terminal::output::say;
 use crate::terminal::suggested::Suggested;
 use crate::uploads::upload::Content;
 
@@ -412,85 +406,6 @@ pub(super) async fn one(
     }
     let (mut outcomes, _) = submit(args, (spec, sources), false, Some(end), client, async |outcomes| outcomes).await?;
     outcomes.pop().ok_or(several)?.into_job()
-}
-
-/// Submits the jobs and passes the outcomes through `then`. After an interruption of either, the same command
-/// continues. `waits` says whether `then` takes long.
-async fn submit(
-    args: &JobArgs,
-    (mut spec, sources): (Map<String, Value>, Vec<Source>),
-    waits: bool,
-    awaited: Option<&AwaitedEnd>,
-    client: &Client,
-    then: impl AsyncFnOnce(Vec<Outcome>) -> Vec<Outcome>,
-) -> Result<(Vec<Outcome>, SubmissionLog), Failure> {
-    let module = args.module.read()?;
-    let unfinished = args.is_repeatable(&sources).then(|| Unfinished::of_this_command(&sources)).flatten();
-    let continued = unfinished.as_ref().and_then(|unfinished| unfinished.take(clock::now()));
-    if continued.is_some() {
-        say("continuing the interrupted submission: accepted jobs are not submitted again");
-    }
-    let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
-    let work = async {
-        let attachments = args.resolve(&mut spec, client).await?;
-        for attachment in &attachments {
-            attachment.upload(client, true).await?;
-        }
-        let mut sender = Sender::new(client, &spec, module.as_ref(), &attachments, log.is_single());
-        sender.awaited = awaited;
-        let labels =
-            labels::of(&sources, &args.named()).into_iter().map(|it| it.filter(|_| !spec.contains_key("name")));
-        let outcomes =
-            submit_all(async |item| sender.send(item).await, sources.into_iter().zip(labels).collect(), &log).await;
-        outcome::warn_of_ended(&outcomes);
-        Ok::<_, Failure>(then(outcomes).await)
-    };
-    let outcomes = tokio::select! {
-        outcomes = work => outcomes?,
-        () = submission_log::interrupted() => {
-            if let Some(unfinished) = unfinished {
-                unfinished.keep(log.key(), clock::now());
-            }
-            return Err(log.interruption());
-        }
-    };
-    Ok((outcomes, log))
-}
-
-/// Each input has the label for its job. Without any, the submission is complete by itself.
-async fn submit_all(
-    send: impl AsyncFn(&Item) -> Result<Value, Failure>,
-    inputs: Vec<(Source, Option<String>)>,
-    log: &SubmissionLog,
-) -> Vec<Outcome> {
-    let given: Vec<_> = inputs.into_iter().map(|(source, label)| (Some(source), label)).collect();
-    let given = if given.is_empty() { vec![(None, None)] } else { given };
-    // A single job shows the progress of its upload instead.
-    let bar = &if log.is_single() { ProgressBar::hidden() } else { output::progress(given.len() as u64, "submitting") };
-    let first = stream::iter(given.into_iter().enumerate()).map(async |(turn, (source, label))| {
-        let name = source.as_ref().map_or_else(|| "spec".to_owned(), Source::name);
-        let item = Item { turn, key: log.key_of(&name), label, source };
-        let job = send(&item).await;
-        bar.inc(1);
-        if let Ok(job) = &job {
-            log.accepted(&name, job);
-        }
-        Outcome::of(name, item.key, job)
-    });
-    let outcomes = first.buffered(AT_ONCE).collect().await;
-    bar.finish_and_clear();
-    outcomes
-}
-
-async fn wait_each(client: &Client, mut outcomes: Vec<Outcome>, limit: wait::Limit) -> Vec<Outcome> {
-    let accepted = |outcome: &Outcome| {
-        let job = outcome.job.as_ref()?;
-        Some((job["id"].as_str()?.to_owned(), job["submitted_index"].as_u64()))
-    };
-    let ended = wait::wait_for(client, outcomes.iter().filter_map(accepted).collect(), limit).await;
-    let waiting = outcomes.iter_mut().filter(|outcome| accepted(outcome).is_some());
-    waiting.zip(ended).for_each(|(outcome, ended)| outcome.waited(ended));
-    outcomes
 }
 
 #[cfg(test)]

@@ -17,12 +17,13 @@ use serde_json::{Map, Value};
 
 use self::keys::Keys;
 use self::members::Members;
+use super::JobArgs;
 use super::files::Source;
 use super::labels;
 use super::outcome::Outcome;
 use super::sender::Sender;
+use super::sending::submit_all;
 use super::submission_log::SubmissionLog;
-use super::{JobArgs, submit_all};
 use crate::Remote;
 use crate::connection::client::Client;
 use crate::error::{Failure, printable};
