@@ -446,6 +446,51 @@ def test_appending_below_writes_loses_no_text(ciro, caplog):
     assert sorted(it.read_text() for it in Path("out").iterdir()) == ["0", "1", "old"]
 
 
+@pytest.mark.parametrize("way", ["equal texts", "crash", "shell", "fork", "sent", "redundancy"])
+def test_every_way_to_append_keeps_the_local_file(ciro, way):
+    def note(number):
+        if way == "shell":
+            return os.system("printf new >> out/log")
+        if way == "crash" and number == 1:
+            os._exit(1)
+        if way == "fork" and (child := os.fork()):
+            return os.waitpid(child, 0)[1]
+        with open("out/log", "a") as file:
+            file.write("new")
+        if way == "fork":
+            os._exit(0)
+
+    Path("out").mkdir()
+    Path("out/log").write_text("old")
+    options = {"sent": {"files": {"out": Path("out")}}, "redundancy": {"redundancy": 2}}.get(way, {})
+    calls = ciro.function(writes=["out"], **options)(note).map(range(2), batch=2 if way == "crash" else 1)
+    for _ in range(2):
+        list(calls.results(return_exceptions=True))
+    parts = {"crash": ["new"], "sent": ["oldnew"] * 2}.get(way, ["new"] * 2)
+    assert [it.read_text() for it in sorted(Path("out").iterdir())] == ["old", *parts]
+
+
+def test_a_sent_file_that_a_job_has_not_changed_does_not_come_back(ciro):
+    write = ciro.function(files={".": Path()}, writes=["out"])(lambda name, text: Path("out", name).write_text(text))
+    for text in ["old", "new"]:
+        list(write.map({"name": name, "text": text} for name in "abc"))
+        assert [it.read_text() for it in Path("out").iterdir()] == [text] * 3
+
+
+def test_a_file_that_a_single_call_leaves_open_is_whole(ciro):
+    def write():
+        sys.log = open("out/log", "w")
+        sys.log.write("row")
+
+    ciro.function(writes=["out"])(write).remote()
+    assert Path("out/log").read_text() == "row"
+
+
+def test_writes_with_checkpoints_is_warned_of(ciro, caplog):
+    ciro.function(writes=["out"], save_every=60)(lambda: None).remote()
+    assert "a checkpoint lacks the directories of writes=" in caplog.text
+
+
 def test_a_keyed_map_with_objects_can_be_repeated_in_one_process(script):
     said = script("""
 class Row: pass

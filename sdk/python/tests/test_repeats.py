@@ -187,6 +187,25 @@ def test_reading_never_undoes_a_repair_and_a_table_writes_no_files(ciro, key, tm
     assert files() == good
 
 
+def test_each_of_two_repeats_repairs_its_files_also_in_an_empty_directory(ciro, key):
+    def able_to(most):
+        def write(number):
+            Path(f"out/{number}").write_text("partial")
+            if number > most:
+                raise ValueError(number)
+            Path(f"out/{number}").write_text("good")
+
+        return ciro.function(write, writes=["out"])
+
+    list(able_to(0).map(range(3), key=key, batch=3).results(return_exceptions=True))
+    for most in [1, 2]:
+        able_to(most).repeat_failed(range(3), key=key, batch=3, return_exceptions=True)
+    shutil.rmtree("out")
+    for _ in range(2):
+        able_to(2).repeat_failed(range(3), key=key, batch=3)
+        assert [it.read_text() for it in Path("out").iterdir()] == ["good"] * 3
+
+
 def test_a_result_that_is_too_large_for_this_client_is_not_paid_again(ciro, key, tmp_path):
     def make(size):
         with open(tmp_path / "ran", "a") as ran:

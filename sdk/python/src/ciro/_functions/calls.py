@@ -10,7 +10,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, overload
 
 from .. import _logs
 from .._ends import REMOVED
-from .._errors import CiroError, JobFailed, RemoteError, VerificationError
+from .._errors import ApiError, CiroError, JobFailed, RemoteError, VerificationError
 from .._interrupts import Notice, cancel_by_key, each_async, waiting
 from .._jobs import AsyncJob, AsyncJobs, jobs_of
 from .._keyed import MapSize
@@ -203,6 +203,7 @@ class AsyncCalls(Generic[R]):
         """A call that has succeeded meanwhile, because its job was retried, keeps that result."""
         self._note_repeat(repeat.key, [job.id for job in repeat.jobs])
         self._awaited_repeat = repeat.jobs
+        repeat._origin = repeat._origin and repeat._origin._replace(repeat=len(self._used) + 1)
         async for place, outcome in repeat.as_completed(return_exceptions=True):
             if has_failed(newest.get(positions[place])):
                 newest[positions[place]] = outcome
@@ -362,6 +363,10 @@ class AsyncCalls(Generic[R]):
             with job._failing_if_removed():
                 outcomes = await outcomes_of(job, result, count, self._options, origin)
         except (VerificationError, JobFailed) as error:
+            outcomes = [error] * count
+        except ApiError as error:
+            if error.code != "output_gone":
+                raise
             outcomes = [error] * count
         for place, outcome in enumerate(outcomes, first):
             if isinstance(outcome, RemoteError) and outcome.code == "crash":

@@ -31,7 +31,7 @@ from .earlier import Item
 from .job_options import COMMAND, IMAGE, context_now, job_options_of, platform_of, settings_of
 from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
-from .options import FunctionOptions, is_checked, price_within
+from .options import FunctionOptions, is_checked, price_within, saves
 from .packages import bundle, choice, gpus
 from .repeats import Mark
 from .results import written
@@ -92,6 +92,7 @@ class Launcher:
         self._known = KnownUploads(transport)
         self._offered: tuple[float, Any] | None = None
         self._installing, self._warned = asyncio.Lock(), Warned()
+        self._writers: written.Writers = {}
         # The number of jobs that have got a random generator in each state.
         self._generators = collections.Counter[bytes]()
 
@@ -145,7 +146,10 @@ class Launcher:
     def _origin_of(self, work: Work, own: OwnModules) -> Origin:
         writes = [Path(it).absolute() for it in written.names_of(work.options.get("writes", []))]
         names = [*(work.options.get("files") or ()), *(work.options.get("shared") or ())]
-        return Origin(work.captured, own, self._warned, writes, names)
+        if writes and saves(work.options):
+            text = "a checkpoint lacks the directories of writes=, so a call that continues from one returns only"
+            self._warned.once("unsaved writes", f"{text} the files that it writes afterwards: keep them in outputs")
+        return Origin(work.captured, own, self._warned, writes, names, self._writers)
 
     def _warn_of_generators(self, work: Work) -> None:
         captured = work.captured

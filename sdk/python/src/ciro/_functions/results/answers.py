@@ -45,7 +45,7 @@ def read(
             ]
             if origin and ".ciro-files" in tar.getnames():
                 files = json.loads(_text(tar, ".ciro-files", job_id, max_bytes), object_hook=decoder.decode)
-                _take_files(_for_outcomes(origin, outcomes), **files)
+                _take_files(job_id, _for_outcomes(origin, outcomes), **files)
         return outcomes
     except (VerificationError, ImportError):
         raise
@@ -74,13 +74,18 @@ def _for_outcomes(origin: Origin, outcomes: list[Any]) -> Origin:
     return origin._replace(taking=written.Taking.ALL) if is_whole and origin.taking is written.Taking.NEW else origin
 
 
-def _take_files(origin: Origin, copies: list[Any], appended: Sequence[str] = (), **others: Any) -> None:
+def _take_files(job_id: str, origin: Origin, /, copies: list[Any], appended: Sequence[str] = (), **others: Any) -> None:
     """`copies` are those of the directories that the function may write. `appended` are files that it has continued."""
     notes.warn(origin, others)
+    writer, writers = written.Writer(job_id, origin.repeat), {} if origin.writers is None else origin.writers
     for copy, directory in zip(copies, origin.writes, strict=True):
         if not isinstance(copy, Path) or not copy.is_dir():
             raise ValueError(f"it has no copy of {directory}")
-        moved = written.move(copy, directory, appended, origin.taking)
+        try:
+            moved = written.move(copy, directory, appended, origin.taking, writer, writers)
+        except OSError as error:
+            detail = f"the files of job {job_id} cannot be written here: {printable(str(error)[:300])}"
+            raise VerificationError("not_written", detail, "Fix that, and read the result again.") from None
         for path in moved.kept:
             text = f"{printable(str(path))} is not replaced by the file of a job whose failed calls were repeated"
             origin.warned.once("repaired", f"{text}, and neither are others: delete a file to get that job's version")

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ..capture.captured import Captured
 from ..capture.modules import OwnModules
 from ..warned import Warned
-from .written import Taking
+from .written import Taking, Writers
 
 
 class Origin(NamedTuple):
@@ -19,7 +19,11 @@ class Origin(NamedTuple):
     writes: Sequence[Path] = ()
     # The names in `files` and `shared`.
     sent_names: Collection[str] = ()
+    # Shared by all calls of a client.
+    writers: Writers | None = None
     taking: Taking = Taking.ALL
+    # The number of the repeat that the job belongs to, or 0.
+    repeat: int = 0
 
     def is_own(self, kind: type) -> bool:
         return kind in self.captured.classes_by_value or self.modules.has(kind.__module__)

@@ -5,14 +5,13 @@ Invariant: a worker writes only below those directories, and not through a link 
 
 import enum
 import filecmp
+import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import NamedTuple
-
-from ..._uploads import digest_of
 
 
 class Taking(enum.Enum):
@@ -22,6 +21,19 @@ class Taking(enum.Enum):
     # The job's failed calls were repeated, so a file that exists here may be the repaired one.
     NEW = enum.auto()
     NONE = enum.auto()
+
+
+class Writer(NamedTuple):
+    job_id: str
+    # 0 for the first jobs of a map, 1 for its first repeat, and so on.
+    repeat: int
+
+    def repairs(self, earlier: "Writer | None") -> bool:
+        return earlier is not None and earlier.repeat < self.repeat
+
+
+# The job whose content a local file has. Only for appended files, and for those of jobs that were repeated.
+Writers = dict[Path, Writer]
 
 
 class Moved(NamedTuple):
@@ -38,18 +50,32 @@ def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
     return [path.as_posix() for path in paths]
 
 
-def move(copy: Path, to: Path, appended: Sequence[str], taking: Taking) -> Moved:
+def move(copy: Path, to: Path, appended: Sequence[str], taking: Taking, writer: Writer, writers: Writers) -> Moved:
     """`copy` is a temporary directory that the decoder has made.
 
     A file that the function has only appended to replaces no other. It gets a new name.
     """
-    moved = Moved([], []) if taking is Taking.NONE else _move_files(copy, to, appended, taking)
+    moved = Moved([], [])
+    for path, target in [] if taking is Taking.NONE else _files(copy, to):
+        is_part = target.as_posix().endswith(tuple(f"/{name}" for name in appended))
+        if is_part and (own := _name_of_part(path, target, writer, writers.get(target))) != target:
+            moved.renamed.append(target := own)
+        elif taking is Taking.NEW and _differs(path, target) and not writer.repairs(writers.get(target)):
+            moved.kept.append(target)
+            continue
+        # Two jobs may write one file, and nobody must find it half written.
+        with tempfile.TemporaryDirectory(prefix=".ciro-", dir=target.parent) as beside:
+            Path(shutil.move(path, beside)).replace(target)
+        if is_part or taking is Taking.NEW:
+            writers[target] = writer
+        else:
+            writers.pop(target, None)
     shutil.rmtree(copy.parent)
     return moved
 
 
-def _move_files(copy: Path, to: Path, appended: Sequence[str], taking: Taking) -> Moved:
-    moved = Moved([], [])
+def _files(copy: Path, to: Path) -> Iterator[tuple[Path, Path]]:
+    """Each file with its place here. Makes the directories."""
     to.mkdir(parents=True, exist_ok=True)
     for path in sorted(copy.rglob("*")):
         target = to / path.relative_to(copy)
@@ -57,18 +83,15 @@ def _move_files(copy: Path, to: Path, appended: Sequence[str], taking: Taking) -
             raise ValueError(f"it has {target}, which is a link here")
         if path.is_dir():
             target.mkdir(exist_ok=True)
-            continue
-        is_part = target.as_posix().endswith(tuple(f"/{name}" for name in appended))
-        if is_part and _differs(path, target):
-            with path.open("rb") as file:
-                moved.renamed.append(target := target.with_name(f"{target.name}.{digest_of(file)[0][:8]}"))
-        elif taking is Taking.NEW and _differs(path, target):
-            moved.kept.append(target)
-            continue
-        # Two jobs may write one file, and nobody must find it half written.
-        with tempfile.TemporaryDirectory(prefix=".ciro-", dir=target.parent) as beside:
-            Path(shutil.move(path, beside)).replace(target)
-    return moved
+        else:
+            yield path, target
+
+
+def _name_of_part(path: Path, target: Path, writer: Writer, earlier: Writer | None) -> Path:
+    """Two jobs that append the same text get two files. A job that is read twice gets one."""
+    own = target.with_name(f"{target.name}.{hashlib.sha256(writer.job_id.encode()).hexdigest()[:8]}")
+    is_taken = _differs(path, target) or (target.exists() and earlier is not None and earlier.job_id != writer.job_id)
+    return own if is_taken or own.exists() else target
 
 
 def _differs(path: Path, target: Path) -> bool:

@@ -116,8 +116,8 @@ class Encoder:
 
         return self._written("pickle", lambda file: ResultPickler(file).dump(value))
 
-    def directory(self, path: str) -> object:
-        return tag("directory", os.path.basename(os.path.abspath(path)), self._entries(path))
+    def directory(self, path: str, is_left_out: Callable[[str], bool] = lambda _: False) -> object:
+        return tag("directory", os.path.basename(os.path.abspath(path)), self._entries(path, "", is_left_out))
 
     def _built_in(self, value: Any) -> object:
         kind = type(value)
@@ -254,14 +254,14 @@ class Encoder:
         has_own = any(isinstance(it, types.FunctionType) and is_own(it) for it in rebuilders)
         return without(f"what {kind.__name__} does when it is unpickled", whole) if has_own else whole
 
-    def _entries(self, root: str, below: str = "") -> list[object]:
+    def _entries(self, root: str, below: str, is_left_out: Callable[[str], bool]) -> list[object]:
         """The path, the size and the executable bit of each file. A directory has no size. Links are followed."""
         entries: list[object] = []
         for name in sorted(os.listdir(os.path.join(root, below))):
             path = os.path.join(root, below, name)
             if os.path.isdir(path):
-                entries += [[below + name, None, False], *self._entries(root, f"{below}{name}/")]
-            elif os.path.isfile(path):
+                entries += [[below + name, None, False], *self._entries(root, f"{below}{name}/", is_left_out)]
+            elif os.path.isfile(path) and not is_left_out(path):
                 entries.append([below + name, self._copy(path), bool(os.stat(path).st_mode & 0o100)])
         return entries
 

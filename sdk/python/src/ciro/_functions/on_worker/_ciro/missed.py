@@ -44,8 +44,6 @@ class Missed:
         # Whether the user's code has asked directly, for each pattern of `glob`.
         self._patterns: dict[str, bool] = {}
         self._questions = 0
-        # The files that were opened for appending, and did not exist.
-        self._appended: set[str] = set()
         self._watch()
 
     def take(self, secrets: list[str]) -> dict[str, object]:
@@ -55,10 +53,6 @@ class Missed:
         variables = {name: digest_of(os.environ.get(name)) for name in sorted(self._variables)}
         self._variables, self._patterns, self._questions = set(), {}, 0
         return {**({"paths": paths} if paths else {}), **({"variables": variables} if variables else {})}
-
-    def take_appended(self, directories: list[str]) -> list[str]:
-        found, self._appended = self._appended, set()
-        return sorted(path for path in found if path.startswith(tuple(f"{it}/" for it in directories)))
 
     def _watch(self) -> None:
         missed = self
@@ -102,8 +96,6 @@ class Missed:
 
     def _on_event(self, event: str, args: tuple[Any, ...]) -> None:
         if event == "open":
-            if args[2] & os.O_APPEND and not os.access(args[0], os.F_OK):
-                self._appended.add(os.path.relpath(os.fsdecode(args[0]), self._root))
             if not args[2] & os.O_CREAT and not os.access(args[0], os.F_OK):
                 self._on_path(escaped(args[0]))
         elif event.startswith("os."):

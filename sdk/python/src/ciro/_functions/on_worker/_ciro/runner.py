@@ -24,6 +24,7 @@ from .journal import BYTES, FILES, RESULTS, Journal
 from .missed import Missed, has_downloaded_model
 from .settings import Settings
 from .supervisor import Forked, Running, supervise
+from .writes import Writes
 
 # A worker stores a last checkpoint of outputs that have this file.
 ASKS_TO_SAVE = ".ciro-save"
@@ -36,18 +37,20 @@ def main(files: str, outputs: str) -> None:
         os._exit(0)
     settings, calls = pickle.load(sys.stdin.buffer)
     prepare(files, outputs, settings)
-    journal = Journal(files)
+    journal, writes = Journal(files), Writes(settings["writes"])
     run = functools.partial(run_calls, calls, settings, journal, files, left_files.versions())
-    if len(calls) == 1 and not wrong_python(settings):
+    # Files are complete only when the process that wrote them has ended.
+    is_in_child = len(calls) > 1 or settings["writes"] or wrong_python(settings)
+    if not is_in_child:
         run(0)
     else:
         run_in_child(functools.partial(Forked, run), len(calls), settings, journal)
     results = journal.results()
     failure_log.write(results)
-    journal.deliver(outputs, results, written_files(settings, journal))
+    journal.deliver(outputs, results, written_files(settings, journal, writes))
     if settings["saves"] and results[0].startswith(b'{"error"'):
         open(f"{outputs}/{ASKS_TO_SAVE}", "w").close()
-    if len(calls) > 1:
+    if is_in_child:
         sys.stdout.flush()
         os._exit(0)
 
@@ -84,6 +87,7 @@ def serve_jobs(files: str, outputs: str) -> None:
         settings, calls = pickle.loads(job.payload)
         if number == 0:
             prepare(files, outputs, settings)
+            writes = Writes(settings["writes"])
         journal.clear()
         order = job.variables, settings, calls, left_files.versions()
         run_in_child(functools.partial(start, order), len(calls), settings, journal)
@@ -91,17 +95,19 @@ def serve_jobs(files: str, outputs: str) -> None:
         failure_log.write(results)
         if settings["writes"] or os.listdir(outputs):
             children.end()
-            journal.deliver(outputs, journal.results(), written_files(settings, journal))
+            journal.deliver(outputs, journal.results(), written_files(settings, journal, writes))
             return
-        worker.answer(job, {BYTES: journal.bytes, **journal.texts(results, written_files(settings, journal))})
+        worker.answer(job, {BYTES: journal.bytes, **journal.texts(results, written_files(settings, journal, writes))})
     children.end()
 
 
-def written_files(settings: Settings, journal: Journal) -> object:
+def written_files(settings: Settings, journal: Journal, writes: Writes) -> object:
     """None if there are none."""
     encoder = Encoder(journal.bytes, False)
-    copies = [encoder.directory(name) for name in settings["writes"]]
+    copies = [encoder.directory(name, writes.is_untouched) for name in settings["writes"]]
     notes = journal.notes()
+    if appended := writes.appended():
+        notes["appended"] = appended
     left = [name for name in notes.pop("left", []) if os.path.abspath(name) not in encoder.copied]
     return {"copies": copies, "left": left, **notes} if copies or left or notes else None
 
@@ -182,10 +188,8 @@ def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str
         os.chdir(files)
         journal.add(result)
     if watch:
-        left, appended = left_files.since(before, encoder.copied), watch.take_appended(settings["writes"])
-        journal.write_notes(
-            {"left": left, "appended": appended, "has_downloaded": has_downloaded_model(), **watch.take(secrets)}
-        )
+        left = left_files.since(before, encoder.copied)
+        journal.write_notes({"left": left, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
 
 
 def call(arguments: Any, watch: Missed | None) -> object:
