@@ -38,6 +38,16 @@ pub(super) fn fields(word: &[Part], values: &Values) -> Option<Vec<Field>> {
     Some(fields?.concat())
 }
 
+/// Whether a word that is not known as a whole may name a path in `~`, as `~/log.$$` and `${BACKUPS:-$HOME}/log` do.
+pub(super) fn begins_in_home(word: &[Part], values: &Values) -> bool {
+    match word.first() {
+        Some(Part::Formula { operand, is_default: true, .. }) => begins_in_home(operand, values),
+        Some(first) => with_values(std::slice::from_ref(first), values)
+            .is_some_and(|fields| fields.iter().any(|field| text(field).starts_with(b"~"))),
+        None => false,
+    }
+}
+
 /// The fields, split at the spaces that variables have brought.
 pub(super) fn split(fields: &[Field]) -> Vec<Field> {
     let is_space = |letter: &Letter| !letter.is_quoted && letter.byte.is_ascii_whitespace();

@@ -358,7 +358,12 @@ impl Reader<'_> {
     /// Notes the texts that the word can become, and returns them. `None` if they are unknown.
     fn mention(&mut self, word: &[Part], role: Role) -> Option<Vec<Vec<u8>>> {
         self.substitute(word);
-        let fields = expansion::fields(word, self.scope.values())?;
+        let Some(fields) = expansion::fields(word, self.scope.values()) else {
+            if role != Role::Program && expansion::begins_in_home(word, self.scope.values()) {
+                self.add("~/…".into(), Role::Argument, Origin::Variable);
+            }
+            return None;
+        };
         self.reading.has_wildcard |= role != Role::Program && fields.iter().any(|field| expansion::has_wildcard(field));
         let texts: Vec<Vec<u8>> = if matches!(role, Role::Overwritten | Role::Appended) {
             fields.iter().map(|field| expansion::text(field)).collect()

@@ -183,6 +183,14 @@ fn a_file_is_deleted_only_if_a_copy_comes_back_or_the_line_removes_it_by_name() 
 }
 
 #[test]
+fn a_file_is_not_emptied_if_its_backup_may_stay_in_the_workers_home() {
+    let project = Project::new("echo 1 >log");
+    for backup in ["~/log.1", "~/log.$$", "\"$HOME\"/log.$(date +%F)", "${BACKUPS:-$HOME}/log"] {
+        assert_refused(&project, ALL, &format!("cp log {backup} && : >log"), "log");
+    }
+}
+
+#[test]
 fn a_file_that_others_have_open_is_written_in_place() {
     let project = Project::new("echo 1 | tee log grown >out");
     project.locally("touch -d @5 .");
