@@ -57,7 +57,7 @@ const STOP_EXTENSION: Duration = Duration::from_secs(30);
 /// Time between the last message and the end of the mesh.
 const FAREWELL: Duration = Duration::from_millis(200);
 
-/// Longest pause between dials of a worker that runs jobs and has no coordinator.
+/// Longest pause between dials of a worker that holds jobs and has no coordinator.
 const REDIAL_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) struct Parts {
@@ -351,10 +351,11 @@ impl Agent {
         self.parts.register.send_replace(register(&self.settings));
     }
 
-    /// While no coordinator is connected, running jobs lose their grace. So the back-off of dials stays short.
+    /// While no coordinator is connected, running jobs and undelivered results lose their grace. So the back-off of
+    /// dials stays short.
     fn redial(&mut self, now: Instant) {
-        let Parts { running_attempts, coordinators, mesh, .. } = &self.parts;
-        if now >= self.redial_at && !running_attempts.is_idle() {
+        let Parts { running_attempts, attempt_runner, coordinators, mesh, .. } = &self.parts;
+        if now >= self.redial_at && !(running_attempts.is_idle() && attempt_runner.outbox.is_empty()) {
             self.redial_at = now + REDIAL_INTERVAL;
             if !coordinators.any(|peer| mesh.is_connected(peer)) {
                 mesh.redial();

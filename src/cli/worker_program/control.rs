@@ -42,8 +42,9 @@ fn store_pause(args: &Args, is_paused: bool) -> Result<PathBuf, Failure> {
 
 pub(super) fn pause_now(args: &Args) -> Result<(), Failure> {
     let data_dir = store_pause(args, true)?;
-    let saving = |status: Option<Status>| status.map_or(0, |it| it.running.iter().filter(|job| job.saves).count());
-    let jobs = saving(send_new(&data_dir, Order::HandBack)?) as u64;
+    let saving = |status: &Status| status.running.iter().filter(|job| job.saves).count() as u64;
+    let first = send_new(&data_dir, Order::HandBack)?.unwrap_or_default();
+    let jobs = saving(&first);
     if jobs > 0 {
         output::say(&format!("saving {}; the worker also does that if you end this command", counted(jobs, "job")));
     }
@@ -52,12 +53,24 @@ pub(super) fn pause_now(args: &Args) -> Result<(), Failure> {
             return Err(Failure::new(Kind::Failed, "the worker was resumed"));
         }
         let running = counted(status.running.len() as u64, "job");
-        if saving(Some(status)) == 0 {
+        if saving(&status) == 0 {
+            if let Some(loss) = unsaved_between(&first, &status) {
+                return Err(Failure::new(Kind::Failed, format!("paused, but {loss}")));
+            }
             return output::line(&format!("paused; {} handed back, {running} still running", counted(jobs, "job")));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
     output::line("paused; the worker is not running, and this holds for its next start")
+}
+
+fn unsaved_between(before: &Status, after: &Status) -> Option<String> {
+    let count = after.unsaved.attempts.checked_sub(before.unsaved.attempts).filter(|count| *count > 0)?;
+    Some(format!(
+        "the last checkpoint of {} was not stored, so the work since the one before is lost and unpaid: {}",
+        counted(count, "job"),
+        printable(&after.unsaved.last_cause)
+    ))
 }
 
 pub(super) fn set_paused(args: &Args, is_paused: bool) -> Result<(), Failure> {
@@ -118,8 +131,9 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
     if !was_running {
         return Err(not_running(&data_dir));
     }
-    let mut said = None;
+    let (first, mut said, mut loss) = (answer.clone().unwrap_or_default(), None, None);
     while let Some(status) = answer {
+        loss = unsaved_between(&first, &status);
         if !status.causes.iter().any(|cause| cause.code == "stopping") {
             return Err(Failure::new(Kind::Failed, "the worker was resumed, or started again"));
         }
@@ -135,6 +149,7 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
         std::thread::sleep(POLL_INTERVAL);
         answer = send(&data_dir, Order::Status)?;
     }
+    loss.inspect(|loss| output::say(&format!("warning: {loss}")));
     output::line("stopped")
 }
 

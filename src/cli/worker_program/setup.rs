@@ -61,7 +61,20 @@ pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
     output::line(&service::instructions(config, &unit, *engine))
 }
 
+/// Before the command's name, these would set nothing in the file.
+fn refuse_options_of_a_run(args: &Args) -> Result<(), Failure> {
+    let given = [
+        (args.price.is_some(), "write --price after the command's name"),
+        (args.payout_address.is_some(), "write --payout-address after the command's name"),
+        (args.region.is_some(), "set worker.region in the file afterwards, in place of --region"),
+        (args.max_parallel_jobs.is_some(), "use --cpus after the command's name, in place of --max-parallel-jobs"),
+    ];
+    let Some((_, hint)) = given.into_iter().find(|(is_given, _)| *is_given) else { return Ok(()) };
+    Err(Failure::usage("an option for a running worker does not go into the new configuration").hint(hint))
+}
+
 pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answers, Failure> {
+    refuse_options_of_a_run(args)?;
     let (config, data_dir) = places(args, flags)?;
     if flags.run_here && !flags.service {
         client_code::check_account()?;

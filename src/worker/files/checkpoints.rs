@@ -26,6 +26,7 @@ use tokio::sync::mpsc;
 
 use crate::cluster::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
 use crate::executor::{Attempt, Checkpoint, Destination, Saved};
+use crate::owner::status::Unsaved;
 
 /// Failed requests after which a checkpoint is given up, and the pause between two requests.
 const FAILURES_MAX: u32 = 60;
@@ -111,6 +112,7 @@ pub(crate) struct Checkpoints {
     grace_max: Duration,
     /// Each attempt that may still save has a clone.
     attempts: Arc<()>,
+    pub unsaved: Mutex<Unsaved>,
 }
 
 /// The saves of one attempt so far.
@@ -126,7 +128,7 @@ struct Progress {
 
 impl Checkpoints {
     pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration) -> Self {
-        Self { store, coordinators, grace_max, attempts: Arc::default() }
+        Self { store, coordinators, grace_max, attempts: Arc::default(), unsaved: Mutex::default() }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -153,6 +155,7 @@ impl Checkpoints {
     pub async fn store_all(&self, work: &Attempt, mut queue: mpsc::Receiver<Saved>) {
         let _active = Arc::clone(&self.attempts);
         let mut progress = Progress { file: work.extras.checkpoint, ..Progress::default() };
+        let mut last_failure = None;
         while let Some(saved) = queue.recv().await {
             let number = progress.number + 1;
             let stored = match saved {
@@ -163,10 +166,15 @@ impl Checkpoints {
                 Saved::Checkpoint(checkpoint) => self.store(work, checkpoint, &mut progress).await,
                 Saved::Failed(why) => Err(why),
             };
-            if let Err(why) = stored {
+            last_failure = stored.err();
+            if let Some(why) = &last_failure {
                 progress.number = number;
-                self.report_failure(work, number, &why).await;
+                self.report_failure(work, number, why).await;
             }
+        }
+        if let Some(why) = last_failure {
+            let mut unsaved = self.unsaved.lock();
+            *unsaved = Unsaved { attempts: unsaved.attempts + 1, last_cause: text(work, &why) };
         }
     }
 
@@ -205,6 +213,8 @@ impl Checkpoints {
     }
 
     async fn report_failure(&self, work: &Attempt, number: u32, why: &str) {
+        let (job, attempt) = work.key;
+        tracing::warn!(%job, attempt, number, why = text(work, why), "checkpoint not stored");
         work.tell(&format!("a checkpoint was not stored: {why}"));
         if work.extras.takes_parts {
             // The log has the cause in any case.

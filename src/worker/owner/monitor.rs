@@ -192,6 +192,7 @@ impl Monitor {
         let mut log = self.log.lock();
         log.note_blocking(&blocking, self.started.elapsed() < INTERVAL);
         log.note_others(&others, activity.last_win);
+        let runner = self.started_parts.get().map(|(_, runner)| runner);
         let changes = standing.reputation_changes.into_iter();
         Status {
             uptime_secs: self.started.elapsed().as_secs(),
@@ -199,7 +200,8 @@ impl Monitor {
             takes_jobs: blocking.is_empty(),
             causes: [blocking, causes::of_types(&activity, now), others].concat(),
             running: running_jobs(&activity),
-            kept: self.started_parts.get().map(|(_, runner)| runner.executor.kept.status()).unwrap_or_default(),
+            kept: runner.map(|runner| runner.executor.kept.status()).unwrap_or_default(),
+            unsaved: runner.map(|runner| runner.checkpoints.unsaved.lock().clone()).unwrap_or_default(),
             trusted: standing.trusted,
             reputation: standing.reputation,
             reputation_changes: changes

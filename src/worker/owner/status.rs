@@ -25,6 +25,7 @@ pub struct Status {
     pub running: Vec<RunningJob>,
     /// The idle processes that wait for the next job.
     pub kept: Vec<KeptProcess>,
+    pub unsaved: Unsaved,
     pub trusted: bool,
     pub reputation: Option<u32>,
     /// Oldest first.
@@ -95,6 +96,13 @@ pub struct RunningJob {
     /// Whether it has checkpoints, and so can be handed back.
     #[serde(default)]
     pub saves: bool,
+}
+
+/// The attempts since the worker's start whose last checkpoint was not stored.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Unsaved {
+    pub attempts: u64,
+    pub last_cause: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
