@@ -8,12 +8,15 @@
 //! A member that was abandoned in a recovery (see [`super::recovery`]) is recorded with [`DISMISSED`] instead of its
 //! incarnation. It is not a member, but is still answered, so that it stops and does not form a cluster with others
 //! like it.
+//!
+//! The incarnation of a restored node also names the state that it began with. Nodes that began with different states
+//! refuse each other: Raft would take their logs for equal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_domain::NodeId;
+use ciro_domain::{NodeId, State};
 use ciro_mesh::Lane;
 use ciro_storage::{Store, Tree};
 use parking_lot::{Mutex, MutexGuard};
@@ -29,6 +32,19 @@ pub(super) const WAY_OUT: &str = "remove this node with `ciro-coordinator cluste
                                   (`cluster invite`)";
 /// Recorded instead of an incarnation: the member was abandoned in a recovery.
 const DISMISSED: u128 = u128::MAX;
+
+/// The highest 32 bits of a restored node's incarnation. The next 32 are from its first state, and the rest is random.
+const RESTORED: u128 = 0x7265_7374;
+
+/// The incarnation for a new store that begins with this state.
+pub fn incarnation_after_restore(state: &State) -> u128 {
+    let [a, b, c, d, ..] = state.hash().0;
+    RESTORED << 96 | u128::from(u32::from_be_bytes([a, b, c, d])) << 64 | u128::from(rand::random::<u64>())
+}
+
+fn began_differently(own: u128, other: u128) -> bool {
+    own >> 96 == RESTORED && other >> 96 == RESTORED && own >> 64 != other >> 64
+}
 
 const TREE: &str = "peers";
 
@@ -61,6 +77,8 @@ struct Session {
     greeted: BTreeSet<NodeId>,
     /// The highest feature level that each peer supports, from its last hello.
     levels: BTreeMap<NodeId, u32>,
+    /// Peers whose refusal for that reason is in the log.
+    restored_differently: BTreeSet<NodeId>,
 }
 
 impl Peers {
@@ -161,6 +179,14 @@ impl Peers {
         }
         if hello.node != peer {
             return Err(Error::Setup(format!("peer {peer} claims to be {}", hello.node)));
+        }
+        if began_differently(self.store.incarnation(), hello.incarnation) {
+            let why = "it was restored from another backup than this node, or with other members or options. Empty the \
+                       odd node's data directory but for its key, and restore it like the others";
+            if self.session().restored_differently.insert(peer) {
+                tracing::error!(%peer, "member refused: {why}");
+            }
+            return Err(Error::Setup(format!("peer {peer} is refused: {why}")));
         }
         match hello.known {
             Some(DISMISSED) => return Err(self.given_up(peer)),

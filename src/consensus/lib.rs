@@ -69,6 +69,7 @@ mod wall_clocks;
 pub use archive::{ArchiveView, Ends, SegmentFile, Unreadable};
 pub use feature_level::Raised;
 pub use handle::Handle;
+pub use handshake::incarnation_after_restore;
 #[cfg(any(test, feature = "testing"))]
 pub use log_clock::advance;
 pub use membership::change::{Change, Changed};

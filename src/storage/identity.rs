@@ -27,10 +27,6 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    pub(super) fn new(owner: NodeId) -> Self {
-        Self { owner, incarnation: rand::random() }
-    }
-
     /// Reads the file. `None` if the directory has none.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, Error> {
         match fs::read(dir.join(NAME)) {

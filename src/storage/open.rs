@@ -77,6 +77,8 @@ pub fn check_key(dir: &Path, key: &Path) -> Result<(), Error> {
 #[must_use]
 pub struct OpenOptions {
     ballast_bytes: u64,
+    /// For a store that does not exist yet.
+    incarnation: u128,
     #[cfg(test)]
     syncer: Option<Syncer>,
     #[cfg(any(test, feature = "testing"))]
@@ -94,6 +96,7 @@ impl OpenOptions {
     pub fn new() -> Self {
         Self {
             ballast_bytes: BALLAST_DEFAULT,
+            incarnation: rand::random(),
             #[cfg(test)]
             syncer: None,
             #[cfg(any(test, feature = "testing"))]
@@ -104,6 +107,12 @@ impl OpenOptions {
     /// Size of the ballast, which is released when the disk is full; 0 for none.
     pub fn ballast_bytes(mut self, bytes: u64) -> Self {
         self.ballast_bytes = bytes;
+        self
+    }
+
+    /// The incarnation that a new store gets in place of a random one. No other store of its owner may have had it.
+    pub fn incarnation(mut self, incarnation: u128) -> Self {
+        self.incarnation = incarnation;
         self
     }
 
@@ -131,7 +140,8 @@ impl OpenOptions {
         ballast.release_if_full(dir)?;
         let files = dir.join("files");
         dirs::create(&files)?;
-        let (db, Verified { identity, mark, ledger }) = open_verified(dir, found, owner)?;
+        let (db, Verified { identity, mark, ledger }) =
+            open_verified(dir, found, Identity { owner, incarnation: self.incarnation })?;
         ballast.restore(dir);
         let written = segments::written(&db);
         sync_log(dir)?;
@@ -240,14 +250,15 @@ struct Verified {
     ledger: ChecksumLedger,
 }
 
-fn open_verified(dir: &Path, found: Option<Identity>, owner: NodeId) -> Result<(sled::Db, Verified), Error> {
+/// `new` is the identity for a store that does not exist yet.
+fn open_verified(dir: &Path, found: Option<Identity>, new: Identity) -> Result<(sled::Db, Verified), Error> {
     // sled remembers durably how far it has read the log. So what a killed process wrote must be durable first.
     sync_log(dir)?;
     if found.is_none() {
         interrupted::remove_torn_settings(&dir.join(DB))?;
     }
     let db = open_db(dir)?;
-    match catch(|| verify(dir, &db, found, owner)) {
+    match catch(|| verify(dir, &db, found, new)) {
         Ok(Ok(verified)) => Ok((db, verified)),
         Ok(Err(error)) => {
             // Closing damaged data may panic too.
@@ -262,7 +273,7 @@ fn open_verified(dir: &Path, found: Option<Identity>, owner: NodeId) -> Result<(
 }
 
 /// Checks that the file and sled name the same identity, and that the content is complete.
-fn verify(dir: &Path, db: &sled::Db, found: Option<Identity>, owner: NodeId) -> Result<Verified, Error> {
+fn verify(dir: &Path, db: &sled::Db, found: Option<Identity>, new: Identity) -> Result<Verified, Error> {
     let inside = Identity::read_inside(db, dir)?;
     let complete = found.is_some();
     let identity = match (found, inside) {
@@ -270,9 +281,9 @@ fn verify(dir: &Path, db: &sled::Db, found: Option<Identity>, owner: NodeId) -> 
         (Some(_), _) => return Err(lost(dir)),
         (None, Some(inside)) => inside,
         (None, None) if db.was_recovered() && db.tree_names().len() > 1 => return Err(not_ours(dir)),
-        (None, None) => return create(dir, db, owner),
+        (None, None) => return create(dir, db, new),
     };
-    identity.check_owner(owner, dir)?;
+    identity.check_owner(new.owner, dir)?;
     let missing = || Error::damaged(format!("{} is missing", dir.join(durable_mark::NAME).display()));
     let mark = match Mark::open(dir, identity.incarnation) {
         Ok(None) if complete => return Err(missing()),
@@ -302,11 +313,10 @@ fn not_ours(dir: &Path) -> Error {
 }
 
 /// Makes everything durable, including file names, before the identity file is written.
-fn create(dir: &Path, db: &sled::Db, owner: NodeId) -> Result<Verified, Error> {
+fn create(dir: &Path, db: &sled::Db, identity: Identity) -> Result<Verified, Error> {
     if fs::exists(dir.join(durable_mark::NAME)).is_ok_and(|exists| exists) && Mark::holds_promise(dir)? {
         return Err(lost(dir));
     }
-    let identity = Identity::new(owner);
     identity.write_inside(db, dir)?;
     let ledger = ChecksumLedger::open(db, 0, dir, tree::sum_of)?;
     db.flush().map_err(|e| Error::sled("flush", dir, e))?;

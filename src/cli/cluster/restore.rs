@@ -219,7 +219,8 @@ async fn create_store(
     (backup, file): (&Backup, &Path),
 ) -> Result<(), Failure> {
     let making = data.join(PARTIAL_STORE);
-    let store = OpenOptions::new().ballast_bytes(0).open(&making, own).map_err(|error| failed("make store", &error))?;
+    let options = OpenOptions::new().ballast_bytes(0).incarnation(consensus::incarnation_after_restore(state));
+    let store = options.open(&making, own).map_err(|error| failed("make store", &error))?;
     let segments = consensus::Segments::open(&store).map_err(|error| failed("write store", &error))?;
     let keep =
         |segment: &Segment, bytes: &[u8]| segments.keep(segment, bytes).map_err(|error| io::Error::other(error).into());

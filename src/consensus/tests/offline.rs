@@ -1,11 +1,13 @@
 //! Changes to the stores of stopped nodes: restored backups and recoveries.
 
+use std::time::Duration;
+
 use ciro_domain::restore::{Sinks, TERMS};
 use ciro_domain::{Digest, NodeId, PeerId, State};
-use ciro_storage::Store;
+use ciro_storage::{OpenOptions, Store};
 
 use crate::testing::cluster::{Cluster, LIMIT, has, open_store, options, steady, submission, wait_until};
-use crate::{Error, Options, found, survey};
+use crate::{Error, Options, found, incarnation_after_restore, survey};
 
 async fn open(cluster: &Cluster, id: NodeId) -> Store {
     open_store(&cluster.dir(id), id).await
@@ -21,6 +23,27 @@ async fn used_state() -> State {
     let state = State::clone(&client.view());
     cluster.shutdown().await;
     state
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_was_restored_with_another_state_takes_no_part() {
+    let state = used_state().await;
+    let restored = |byte| state.clone().restored(&Sinks::new(), 0, Digest([byte; 32])).unwrap();
+    let mut cluster = Cluster::stopped(3, options());
+    let ids = cluster.ids.clone();
+    for (id, state) in ids.iter().zip([1, 1, 2].map(restored)) {
+        let options = OpenOptions::new().ballast_bytes(0).incarnation(incarnation_after_restore(&state));
+        let store = options.open(&cluster.dir(*id), *id).unwrap();
+        found(&store, *id, &cluster.options.initial_members, &state).await.unwrap();
+    }
+    for id in &ids {
+        cluster.start(*id).await.unwrap();
+    }
+    cluster.client(ids[0]).submit(submission(77), LIMIT).await.unwrap().1.unwrap();
+    let odd = cluster.client(ids[2]);
+    assert!(odd.submit(submission(78), Duration::from_secs(2)).await.is_err());
+    assert_eq!(odd.read(State::applied), restored(2).applied());
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
