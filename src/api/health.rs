@@ -88,7 +88,7 @@ async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let chain = || blockchain(&super::chain::Summary::of(&api.context));
     let mut components = BTreeMap::from([
         ("raft", separate_cluster(&api).unwrap_or_else(|| raft(&status))),
-        ("storage", storage(api.client().storage())),
+        ("storage", storage(api.client().storage(), api.client().archive().missing)),
         ("files", files(&api)),
         ("mesh", mesh(&api, &status)),
         ("workers", workers(&api)),
@@ -192,12 +192,15 @@ fn no_leader(status: &consensus::Status) -> Option<String> {
     Some(status.candidacy.map_or_else(|| what.to_owned(), |why| format!("{what}: {why}")))
 }
 
-fn storage(view: consensus::StorageView) -> Component {
+fn storage(view: consensus::StorageView, missing_segments: u64) -> Component {
     let (used, free, sync) = (view.used_bytes >> 20, view.free_bytes >> 20, view.sync.p99_us / 1_000);
-    let detail = format!("{used} MiB used, {free} MiB free, syncs take up to {sync} ms");
+    let mut detail = format!("{used} MiB used, {free} MiB free, syncs take up to {sync} ms");
+    if missing_segments > 0 {
+        detail += &format!("; the archive lacks {}", counted(missing_segments, "segment"));
+    }
     let condition = if view.free_bytes < view.min_free_bytes {
         Condition::Unhealthy
-    } else if view.free_bytes < view.min_free_bytes.saturating_mul(2) {
+    } else if view.free_bytes < view.min_free_bytes.saturating_mul(2) || missing_segments > 0 {
         Condition::Degraded
     } else {
         Condition::Healthy

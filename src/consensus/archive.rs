@@ -33,7 +33,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use ciro_base::tasks::Tasks;
 use ciro_domain::archive::{Archived, SealedSegment, Segment};
-use ciro_domain::{Digest, JobId, JobState, State};
+use ciro_domain::{Digest, JobId, JobState, State, Timestamp};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;
 
@@ -239,6 +239,24 @@ impl Archive {
     pub fn state_of(&self, id: JobId) -> Option<JobState> {
         let inner = self.read();
         inner.places.get(&id).filter(|place| inner.keeps(**place)).map(|place| place.state())
+    }
+
+    /// Whether the job's segment is missing here, and no reachable member has it.
+    pub fn is_lost(&self, id: JobId) -> bool {
+        let inner = self.read();
+        inner.places.get(&id).and_then(|place| inner.segment(u64::from(place.segment))).is_some_and(|held| held.lost)
+    }
+
+    /// The last end of a job in such a segment. Lists lack the jobs of these segments.
+    pub fn lost_until(&self) -> Option<Timestamp> {
+        self.read().segments().filter(|held| held.lost).map(|held| held.segment.last).max()
+    }
+
+    /// Fails while the ids of a segment are unknown here, and another member may have it.
+    pub fn ensure_listable(&self) -> Result<(), Unreadable> {
+        let inner = self.read();
+        let awaited = inner.segments().find(|held| !held.indexed && !held.lost);
+        awaited.map_or(Ok(()), |held| Err(held.unreadable("it is being downloaded from another member")))
     }
 
     /// Reads an archived job; `None`: there is no such job. Blocking.

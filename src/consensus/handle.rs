@@ -223,8 +223,23 @@ impl Handle {
     }
 
     /// At most `most` archived jobs after `cursor` in id order, with their final states.
-    pub fn archived_after(&self, cursor: Option<JobId>, most: usize) -> Vec<(JobId, JobState)> {
-        self.context.archive.after(cursor, most)
+    ///
+    /// # Errors
+    ///
+    /// A segment is missing here, and another member may have it.
+    pub fn archived_after(&self, cursor: Option<JobId>, most: usize) -> Result<Vec<(JobId, JobState)>, Unreadable> {
+        self.context.archive.ensure_listable()?;
+        Ok(self.context.archive.after(cursor, most))
+    }
+
+    /// Whether no reachable member has the segment of this archived job.
+    pub fn is_lost(&self, id: JobId) -> bool {
+        self.context.archive.is_lost(id)
+    }
+
+    /// The last end of a job whose segment no reachable member has.
+    pub fn lost_until(&self) -> Option<ciro_domain::Timestamp> {
+        self.context.archive.lost_until()
     }
 
     /// Finished jobs of a view in the order of their ends, from memory and the archive. Blocking.

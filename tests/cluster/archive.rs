@@ -198,7 +198,31 @@ async fn crashes_lose_no_archived_job_and_a_damaged_segment_is_replaced() {
         let answer = cluster.client.get(victim, &format!("/jobs/{id}")).await.expect("the node answers");
         assert_eq!(answer.body["state"], "completed", "{answer:?}");
     }
+    lists_say_that_a_segment_is_out_of_reach(&mut cluster, ids.len()).await;
     cluster.finish().await;
+}
+
+/// Two nodes lose the segment while the third one is down.
+async fn lists_say_that_a_segment_is_out_of_reach(cluster: &mut Cluster, jobs: usize) {
+    let since = async |cluster: &Cluster| cluster.read("/history/coverage").await["on_nodes_since"].clone();
+    // After two more snapshots, no node can make the segment again from its log.
+    let more = 80;
+    for n in jobs..jobs + more {
+        run(cluster, 0, n).await;
+    }
+    (0..3).for_each(|node| cluster.kill(node));
+    for node in 0..2 {
+        fs::remove_file(segments(cluster, node).remove(0)).unwrap();
+        cluster.launch(node);
+    }
+    cluster.ready(0).await;
+    let page = cluster.read("/jobs?state=all&limit=1000").await;
+    assert_eq!(page["jobs"].as_array().unwrap().len(), jobs + more - SEGMENT);
+    assert!(since(cluster).await.is_string());
+    assert!(cluster.read("/health").await.to_string().contains("the archive lacks 1 segment"));
+    cluster.restart(2).await;
+    archived(cluster, SEGMENT).await;
+    until(secs(30), "the lists are whole again", async || since(cluster).await.is_null().then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,10 +17,10 @@ pub fn route() -> Route {
         .answers::<Coverage>(200, "For the nodes, and for the history")
 }
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Serialize, ToSchema)]
 #[schema(as = HistoryCoverage)]
 struct Coverage {
-    /// Retention has removed jobs that ended before this time from the nodes. Null if it has removed none.
+    /// The nodes lack jobs that ended before this time, by retention or a lost segment. Null if they lack none.
     #[schema(format = DateTime)]
     on_nodes_since: Option<String>,
     /// Whether `GET /jobs?order=ended` can add removed jobs from the history now.
@@ -42,13 +42,12 @@ async fn complete_since(api: &Api, removed: u64, on_nodes: Timestamp) -> Result<
 async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
     let oldest = |state: &State| state.first_end_since(Timestamp(0)).unwrap_or(state.now());
     let (removed, on_nodes) = api.client().read(|state| (state.archive().removed_total(), oldest(state)));
-    if removed == 0 {
-        return respond::json(&Coverage::default());
-    }
-    let with_history = complete_since(&api, removed, on_nodes).await;
+    let after_loss = api.client().lost_until().map(|end| end.after_ms(1));
+    let on_nodes_since = (removed > 0).then_some(on_nodes).max(after_loss);
+    let with_history = if removed > 0 { complete_since(&api, removed, on_nodes).await.ok() } else { None };
     respond::json(&Coverage {
-        on_nodes_since: Some(json_format::time(on_nodes)),
-        uses_history: with_history.is_ok(),
-        complete_since: with_history.unwrap_or(Some(on_nodes)).map(json_format::time),
+        on_nodes_since: on_nodes_since.map(json_format::time),
+        uses_history: with_history.is_some(),
+        complete_since: with_history.unwrap_or(on_nodes_since).max(after_loss).map(json_format::time),
     })
 }

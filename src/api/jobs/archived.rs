@@ -3,7 +3,7 @@
 //! The list is ordered by id, wherever a job is stored. A job that moves to the archive while the page is made appears
 //! exactly once. An archived job must be read from disk before the filter can decide on it, so at most [`READS_MAX`] of
 //! them are read for one page. With a filter that accepts few jobs, pages are therefore short, and the cursor says
-//! where to continue.
+//! where to continue. Jobs whose segment no member has are left out, and `GET /history/coverage` says so.
 
 use ciro_consensus as consensus;
 use ciro_domain::{JobId, JobState, State};
@@ -29,17 +29,17 @@ struct Cold<'a> {
 }
 
 impl Cold<'_> {
-    fn next(&mut self) -> Option<JobId> {
+    fn next(&mut self) -> Result<Option<JobId>, Problem> {
         loop {
             if let Some((id, state)) = self.slice.next() {
                 self.cursor = Some(id);
-                if self.filter.may_take(id, state) {
-                    return Some(id);
+                if self.filter.may_take(id, state) && !self.client.is_lost(id) {
+                    return Ok(Some(id));
                 }
             } else if self.done {
-                return None;
+                return Ok(None);
             } else {
-                let slice = self.client.archived_after(self.cursor, READ_BATCH);
+                let slice = self.client.archived_after(self.cursor, READ_BATCH)?;
                 self.done = slice.len() < READ_BATCH;
                 self.slice = slice.into_iter();
             }
@@ -57,7 +57,7 @@ pub(super) fn fill(
 ) -> Result<(), Problem> {
     let mut cold = Cold { client, filter, cursor: start, slice: Vec::new().into_iter(), done: false };
     let mut hot = view.jobs_after(start).filter(|job| filter.takes(job)).peekable();
-    let mut next = cold.next();
+    let mut next = cold.next()?;
     let mut reads = 0;
     loop {
         match (hot.peek(), next) {
@@ -69,7 +69,7 @@ pub(super) fn fill(
                 }
                 hot.next();
                 if other == Some(id) {
-                    next = cold.next();
+                    next = cold.next()?;
                 }
             }
             (_, Some(id)) => {
@@ -79,7 +79,7 @@ pub(super) fn fill(
                 }
                 reads += 1;
                 push_cold(page, view, client, filter, id)?;
-                next = cold.next();
+                next = cold.next()?;
             }
             (Some(_), None) => return Ok(()),
         }

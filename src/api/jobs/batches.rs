@@ -138,7 +138,7 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 }
 
 fn body(view: &State, client: &consensus::Handle, source: Source, list: &List) -> ListBody {
-    let is_kept = |id: JobId| view.job(id).is_some() || client.archived_state(id).is_some();
+    let is_kept = |id: JobId| view.job(id).is_some() || (client.archived_state(id).is_some() && !client.is_lost(id));
     let is_missing = |member: &&Entry| !is_kept(member.job) && !view.batches().is_replaced_since(member.job, list.at);
     let missing: Vec<&Entry> = list.members().iter().filter(is_missing).collect();
     let names: BTreeSet<&str> = missing.iter().map(|member| &*member.name).filter(|name| !name.is_empty()).collect();
