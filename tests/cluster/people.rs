@@ -102,6 +102,7 @@ async fn a_token_that_ignores_a_balance_is_named_and_a_set_balance_ends_at_its_a
         cluster.submit_with(&token, key).await;
     }
     cluster.until_jobs("running", 2).await;
+    cluster.expect("balance unit EUR --decimals 4 --relabel", 4, "old decimals");
     cluster.expect("balance set ben 1EUR", 0, "700");
     cluster.expect("job cancel-all --client ben", 0, "");
     assert_eq!(cluster.read("/balance?client=ben").await["available"], "100");

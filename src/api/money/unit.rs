@@ -1,5 +1,7 @@
 //! `/balances/unit`: the currency of a cluster without a chain. It only labels the stored numbers.
 
+use ciro_domain::Rejection;
+use ciro_domain::access::AccessError;
 use ciro_domain::books::{BooksCommand, is_chain_token};
 use ciro_domain::currency::Currency;
 use ciro_submission::invalid;
@@ -62,6 +64,14 @@ async fn name(api: Api, request: Request) -> Result<Response, Problem> {
     let NewUnit { symbol, decimals, relabel } = decode::json(&request.body)?;
     let unit = symbol.map(|symbol| currency(&symbol, decimals)).transpose()?;
     let answer = NamedUnit { unit: unit.as_ref().map(CurrencyBody::of) };
+    api.client().wait_linearizable(api.limits().read_deadline).await?;
+    let decimals = |unit: Option<&Currency>| unit.map(Currency::decimals);
+    let (known, unfinished) = api.client().read(|state| (decimals(state.books().unit()), state.unfinished_count()));
+    if relabel && unfinished > 0 && known.zip(decimals(unit.as_ref())).is_some_and(|(old, new)| old != new) {
+        let why =
+            "jobs are unfinished, and workers would bid for them with the old decimals. Wait for them, or cancel them";
+        return Err(Rejection::Access(AccessError::BooksRefused(why.to_owned())).into());
+    }
     write(&api, BooksCommand::NameUnit { unit, relabel }).await?;
     respond::json(&answer)
 }

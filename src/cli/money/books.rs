@@ -18,6 +18,10 @@ use crate::terminal::output::{self, cell, say};
 const PAYEES: &[(&str, &str)] =
     &[("payee", "payee"), ("earned", "earned"), ("paid", "paid"), ("owed", "owed"), ("worker", "worker_name")];
 
+/// A narrow terminal loses the last columns, and must not show the earnings without the debt.
+const PAYEES_ON_SCREEN: &[(&str, &str)] =
+    &[("payee", "payee"), ("owed", "owed"), ("earned", "earned"), ("paid", "paid"), ("worker", "worker_name")];
+
 const PAYMENTS: &[(&str, &str)] = &[
     ("id", "id"),
     ("at", "at"),
@@ -137,7 +141,10 @@ pub async fn statement(args: &StatementArgs, nodes: &Client, remote: &Remote) ->
 pub async fn payout(command: PayoutCommand, remote: &Remote) -> Result<(), Failure> {
     let nodes = remote.client()?;
     match command {
-        PayoutCommand::List(format) => list(&nodes, fresh("/payouts"), ("payees", PAYEES), &format, remote).await,
+        PayoutCommand::List(format) => {
+            let columns = if remote.is_for_a_person() { PAYEES_ON_SCREEN } else { PAYEES };
+            list(&nodes, fresh("/payouts"), ("payees", columns), &format, remote).await
+        }
         PayoutCommand::Payments { payee, month, format } => {
             let call = fresh("/payouts/payments").query_if("payee", payee).query_if("month", month);
             list(&nodes, call, ("payments", PAYMENTS), &format, remote).await
