@@ -6,6 +6,7 @@ mod extras;
 pub(crate) mod files;
 pub(super) mod help;
 pub(crate) mod input_uri;
+mod keys;
 pub(crate) mod labels;
 pub(crate) mod outcome;
 mod parents;
@@ -34,7 +35,9 @@ use super::error::Failure;
 use crate::connection::client::Client;
 use crate::jobs::awaited_end::AwaitedEnd;
 use crate::jobs::wait;
+use crate::terminal::output;
 use crate::terminal::suggested::Suggested;
+use crate::terminal::typed::time_ahead;
 use crate::uploads::upload::Content;
 
 pub(super) use container::mebibytes;
@@ -113,7 +116,7 @@ pub struct JobArgs {
     #[arg(long)]
     metered: bool,
     /// The job fails if it is not complete by then: RFC 3339, or a duration from now such as 2h
-    #[arg(long, value_name = "TIME", value_parser = crate::terminal::typed::time_ahead)]
+    #[arg(long, value_name = "TIME")]
     deadline: Option<String>,
     /// Maximum duration of one attempt, such as 90s or 2h
     #[arg(long = "timeout", alias = "timeout-secs", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
@@ -222,7 +225,7 @@ impl JobArgs {
         set("metered", self.metered.then_some(Value::Bool(true)));
         set("save_every_secs", self.resume.save_every.map(Value::from));
         set("save_grace_secs", self.resume.save_grace.map(Value::from));
-        set("deadline", self.deadline.clone().map(Value::from));
+        set("deadline", self.deadline.as_deref().map(|text| time_ahead(text).into()));
         set("timeout_secs", self.timeout_secs.map(Value::from));
         set("disconnect_grace_secs", self.disconnect_grace_secs.map(Value::from));
         set("redundancy", self.redundancy.map(Value::from));
@@ -314,11 +317,15 @@ impl JobArgs {
         &self.extras.excluded
     }
 
+    fn has_relative_deadline(&self) -> bool {
+        self.deadline.as_deref().is_some_and(|text| time_ahead(text) != text)
+    }
+
     /// Whether the same command would submit the same jobs again. A pipe may have other content the next time.
     fn is_repeatable(&self, sources: &[Source]) -> bool {
-        let stays = |source: &Source| matches!(source, Source::File(_)) || source.name() == "payload";
-        let is_file = self.spec.as_ref().is_none_or(|path| path.is_file());
-        self.idempotency_key.is_none() && !self.extras.has_attachments() && is_file && sources.iter().all(stays)
+        let stays =
+            |source: &Source| matches!(source, Source::File(_) | Source::OutputOf { .. }) || source.name() == "payload";
+        self.idempotency_key.is_none() && sources.iter().all(stays)
     }
 }
 
@@ -369,6 +376,12 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
     let mut spec = args.job.spec(args.job.earlier(client).await?)?;
     let sources = args.job.inputs(&mut spec, client).await?;
+    if sources.len() > 1 && spec.contains_key("resume_from") {
+        output::say(&format!(
+            "warning: all {} inputs start from this one checkpoint. To continue only its own job, name only that input",
+            sources.len()
+        ));
+    }
     if args.update {
         let log = SubmissionLog::of_update(sources.len());
         let work = async {

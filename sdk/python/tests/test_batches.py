@@ -224,3 +224,58 @@ def test_values_are_taken_as_people_type_them(cli, ciro):
     assert "a comma" in cli("job", "submit", "-t", "cat", "--payload=x", "--max-price", "1,5 STRK", code=4).stderr
     with pytest.raises(ValueError, match=r"0\.5 STRK"):
         ciro.submit("cat", "x", max_price=1.5)
+
+
+@pytest.mark.parametrize("first", [["in/a"], ["in/a", "in/b"]])
+def test_a_key_finds_its_jobs_however_the_directory_is_written_and_when_it_has_grown(cli, tmp_path, first):
+    def submit(path):
+        cli("job", "submit", "--type", "cat", path, "--tag", tag, "--idempotency-key", tag, "--deadline", "1h")
+        return sorted(job["name"] for job in jobs_of(cli, tag))
+
+    tag = f"grown-from-{len(first)}"
+    write(dict.fromkeys(first, "1"))
+    assert len(submit("./in")) == len(first)
+    write({"in/0": "2", "in/b": "1"})
+    for path in ["./in", "in", tmp_path / "in"]:
+        assert submit(path) == ["0", "a", "b"]
+
+
+def test_an_interrupted_command_with_attachments_continues_unless_they_have_changed(devnet, cli, tmp_path):
+    def interrupt():
+        options = ["--type", "nobody", "--payload", "x", "--attach", "model", "--tag", tmp_path.name, "--wait"]
+        command = devnet.command("--node", devnet.urls()[0], "job", "submit", *options)
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+            assert any("was accepted" in line for line in process.stderr)
+            process.terminate()
+        return len(jobs_of(cli, tmp_path.name))
+
+    write({"model/weights": "1"})
+    assert [interrupt(), interrupt()] == [1, 1]
+    write({"model/weights": "2"})
+    assert interrupt() == 2
+    cli("job", "cancel", "--tag", tmp_path.name)
+
+
+def test_the_shipped_sum_does_not_add_the_names_of_its_inputs(cli, tmp_path):
+    write({"in/2026-01": "1", "in/2026-02": "2"})
+    cli("job", "submit", "--type", "cat", "in", "--tag", tmp_path.name)
+    assert cli("job", "run", "--type", "sum", "--outputs-of", f"all={tmp_path.name}").stdout == "3\n"
+
+
+def test_a_rerun_takes_only_the_members_of_a_batch_under_their_names(cli, tmp_path):
+    def update():
+        cli("job", "submit", "--type", "cat", "in", "--tag", tag, "--update", "--wait")
+
+    tag, again = tmp_path.name, f"{tmp_path.name}-again"
+    write({"in/a": "old", "in/u/x": "moved"})
+    update()
+    write({"in/a": "new"})
+    Path("in/u").rename("in/v")
+    update()
+    for worker in {job["worker_id"] for job in jobs_of(cli, tag)}:
+        cli("job", "rerun", "--worker", worker, "--tag", tag, "--new-tag", again)
+    cli("job", "wait", "--tag", again)
+    cli("job", "result", "--tag", again, "--output-dir", "out")
+    assert contents("out") == {"a": "new", "v/x": "moved"}
+    worker = next(job["worker_id"] for job in jobs_of(cli, tag) if "replaced" not in job)
+    assert "with another tag" in cli("job", "rerun", "--worker", worker, "--tag", tag, "--new-tag", "other").stderr

@@ -305,3 +305,28 @@ def test_a_backup_has_the_checkpoints_that_it_lists_although_the_job_saves_on(tm
         until_saved(job, 1, after=until_saved(job, 1, after=until_saved(job, 1)))
         devnet.administer("cluster", "backup", "--with-files", "backup")
         assert Path("backup").stat().st_size > 12 * MIB
+
+
+def test_an_update_keeps_a_job_that_was_resumed_and_warns_before_it_starts_one_again(cli, ciro, worker, tmp_path):
+    Path("in").mkdir()
+    for name in "ab":
+        Path("in", name).write_text(f"echo {name} >>$2/log; [ -e {tmp_path}/end ] || exec sleep 60")
+    options = ["--type", "train", "in", "--tag", tmp_path.name, "--save-every", "1s", "--update", "--wait"]
+    failed = json.loads(cli("--json", "job", "submit", *options, "--timeout", "3", code=5).stdout)["jobs"][0]["job"]
+    Path("end").touch()
+    cli("job", "submit", "--resume-from", failed["id"], "in/a", "--timeout", "60", "--wait")
+    said = cli("job", "submit", *options).stderr
+    assert "1 of 2 inputs will run" in said and "start from the beginning" in said
+    cli("job", "result", "--tag", tmp_path.name, "--output-dir", "out")
+    assert [Path("out", name, "log").read_text() for name in "ab"] == ["a\na\n", "b\n"]
+    said = cli("job", "submit", *options, "--resume-from", failed["id"]).stderr
+    assert "all 2 inputs start from this one checkpoint" in said
+
+
+def test_the_owner_is_told_if_a_job_is_handed_back_without_its_checkpoint(ciro, devnet, tmp_path):
+    with started(devnet, tmp_path / "worker") as worker:
+        job = submit(ciro, f"head -c {20 * MIB} /dev/urandom >$2/large; touch {tmp_path}/ran; sleep 60", save_every=600)
+        until((tmp_path / "ran").exists)
+        paused = subprocess.run([*worker.command, "pause", "--now"], capture_output=True, text=True)
+        job.cancel()
+    assert paused.returncode == 1 and "the last checkpoint of 1 job was not stored" in paused.stderr

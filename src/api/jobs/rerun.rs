@@ -7,7 +7,7 @@ use ciro_domain::command::Submit;
 use ciro_domain::extension::JobExtension;
 use ciro_domain::job::Source;
 use ciro_domain::{Command, Digest, Job, JobId, JobSpec, State};
-use ciro_submission::check_level;
+use ciro_submission::{JOB_NAME_MAX, check_level};
 use warp::reply::Response;
 
 use super::admission::admit;
@@ -25,12 +25,20 @@ use crate::{Api, respond};
 pub(super) fn route(refusals: &[Code]) -> Route {
     Route::post(Need::ChangeJobs, "/jobs/{id}/rerun", "Run a completed job again on other workers", rerun)
         .param(Param::new("tag", Kind::Text(64), "The only tag of the new job; by default rerun."))
+        .param(Param::new("name", Kind::Text(JOB_NAME_MAX), "The name of the new job; by default that of the old one."))
         .answers::<JobBody>(201, "The new job. It has no deadline, and is paid for like any other")
         .answers::<JobBody>(200, "The job that an earlier request has made")
         .located()
         .write()
         .problems(refusals)
-        .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::UnavailableField, Code::JobIsCheck])
+        .problems(&[
+            Code::InvalidField,
+            Code::UnknownJob,
+            Code::NotFinished,
+            Code::NoResult,
+            Code::UnavailableField,
+            Code::JobIsCheck,
+        ])
 }
 
 async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
@@ -44,6 +52,13 @@ async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
         let exists = |id: &JobId| state.job(*id).is_some() || state.remembers(*id);
         submit.spec.replace_parents(|parent| Some(id_of_rerun(parent)).filter(exists).unwrap_or(parent));
     });
+    if let Some(name) = request.text("name") {
+        if name.len() > JOB_NAME_MAX || name.contains(char::is_control) {
+            let detail = format!("name must have at most {JOB_NAME_MAX} bytes, without control characters");
+            return Err(Problem::new(Code::InvalidField, detail).field("name"));
+        }
+        submit.spec.set_extension(JobExtension::Name(name.into()));
+    }
     if caller.needs_trusted_workers(&api) {
         submit.spec.require_trusted();
     }

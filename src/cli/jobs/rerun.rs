@@ -5,6 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 
+use super::batch::name_of;
+use super::job_list::{self, Fields};
 use crate::Remote;
 use crate::connection::call::Call;
 use crate::connection::client::{Client, fresh, job_path};
@@ -58,9 +60,25 @@ pub async fn run(mut args: Args, client: &Client, remote: &Remote) -> Result<(),
         (descendants.len() > NAMED_MAX).then(|| say("  and more, which --json lists"));
     }
     if !jobs.is_empty() {
+        warn_of_tag(&jobs, &args.new_tag, client).await?;
         say(&format!("wait for the new jobs: ciro-coordinator job wait --tag {}", args.new_tag));
     }
     answers.into_iter().try_for_each(|answer| answer.map(drop))
+}
+
+/// The outputs of the new tag are meant to replace the doubted ones. So it must have these jobs, and no others.
+async fn warn_of_tag(jobs: &[&Value], tag: &str, client: &Client) -> Result<(), Failure> {
+    let tagged = job_list::filtered(client, ("tag", tag), ("state", "all"), Fields::Used).await?;
+    let new: BTreeSet<String> = jobs.iter().map(|job| cell(&job["id"])).collect();
+    let (own, others): (Vec<_>, Vec<_>) = tagged.iter().partition(|job| new.contains(&cell(&job["id"])));
+    let ended = own.iter().filter(|job| job["state"] == "failed" || job["state"] == "cancelled").count();
+    let warn = |count: usize, text: &str| {
+        (count > 0).then(|| say(&format!("warning: {} {text}", output::counted(count as u64, "job"))));
+    };
+    warn(others.len(), &format!("of other reruns have the tag {tag:?} too: fetch the new ones by the ids of --json"));
+    warn(new.len() - own.len(), "had been rerun with another tag, and keep it: --json lists their ids");
+    warn(ended, "had been rerun, and failed or were cancelled: submit those again, or use `job retry`");
+    Ok(())
 }
 
 /// Submits parents before their children. A child is left out if the rerun of its parent has failed.
@@ -72,7 +90,10 @@ async fn submit(jobs: &[Value], args: &Args, client: &Client) -> Vec<Result<Valu
             if let Some(parent) = parents(job).find(|parent| failed.contains(*parent)) {
                 return Err(Failure::new(Kind::Refused, format!("job {id} needs the rerun of job {parent}")));
             }
-            let call = Call::post(format!("{}/rerun", job_path(&id))).query("tag", &args.new_tag).idempotent();
+            // An update may have given the job to an input with another path.
+            let name = name_of(job).filter(|name| job["name"] != *name);
+            let call = Call::post(format!("{}/rerun", job_path(&id))).query("tag", &args.new_tag);
+            let call = call.query_if("name", name).idempotent();
             let answer = client.call(&call).await;
             bar.inc(1);
             Ok(json!({ "id": answer?.body["id"], "rerun_of": id }))
@@ -136,7 +157,7 @@ fn in_order(mut jobs: Vec<Value>) -> Vec<Value> {
     jobs
 }
 
-/// The jobs for which this worker's result or checkpoint counts, without checks.
+/// The jobs for which this worker's result or checkpoint counts, without checks and those that an update has replaced.
 async fn matching(args: &Args, client: &Client) -> Result<Vec<Value>, Failure> {
     let call = fresh("/jobs").query("state", "completed").query("worker", &args.worker);
     let call = args.tag.iter().fold(call, |call, tag| call.query("tag", tag));
@@ -144,5 +165,13 @@ async fn matching(args: &Args, client: &Client) -> Result<Vec<Value>, Failure> {
     let has_agreed = |run: &Value| run["worker_id"] == args.worker && run["state"] == "agreed";
     let counts = |job: &Value| job["runs"].as_array().is_none_or(|runs| runs.iter().any(has_agreed));
     let jobs = pages(client, &call, "jobs", usize::MAX).await?.items;
-    Ok(in_order(jobs.into_iter().filter(|job| counts(job) && job["check_of"].is_null()).collect()))
+    let (former, current): (Vec<_>, Vec<_>) = jobs
+        .into_iter()
+        .filter(|job| counts(job) && job["check_of"].is_null())
+        .partition(|job| job["replaced"] == true);
+    if !former.is_empty() {
+        let count = output::counted(former.len() as u64, "replaced job");
+        say(&format!("warning: {count} of this worker will not run again, but an update may still use them"));
+    }
+    Ok(in_order(current))
 }

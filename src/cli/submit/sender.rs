@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 
 use super::files::Source;
 use super::wasm;
-use crate::connection::client::{Call, Client};
+use crate::connection::client::{Call, Client, fresh, job_path};
 use crate::error::Failure;
 use crate::jobs::awaited_end::AwaitedEnd;
 use crate::uploads::upload::Content;
@@ -91,6 +91,27 @@ impl<'a> Sender<'a> {
         let mut body = self.spec.clone();
         super::replace_input(&mut body, "input", content.as_input());
         self.post(item, body.into(), Some(&content)).await
+    }
+
+    /// Like [`Self::send`]. A deadline that was given as a duration is later in a repetition, and that is no conflict.
+    pub async fn send_with_any_deadline(&self, item: &Item) -> Result<Value, Failure> {
+        match self.send(item).await {
+            Err(conflict) if conflict.has_code("idempotency_conflict") => {
+                self.equal_job(item).await.ok().flatten().ok_or(conflict)
+            }
+            sent => sent,
+        }
+    }
+
+    /// The job that has the item's key, if it differs only in its deadline.
+    pub async fn equal_job(&self, item: &Item) -> Result<Option<Value>, Failure> {
+        let found = self.client.call(&fresh("/jobs/keyed").query("key", &item.key)).await?.body;
+        let (Some(id), Some(source)) = (found["ids"][0].as_str(), &item.source) else { return Ok(None) };
+        let compare = Call::post(format!("{}/compare", job_path(id))).body(self.with_digest_of(source).await?);
+        if self.client.call(&compare.idempotent()).await?.body["same"] != true {
+            return Ok(None);
+        }
+        Ok(Some(self.client.call(&fresh(&job_path(id))).await?.body))
     }
 
     /// The submission that names its input only by its digest. Nothing is uploaded.

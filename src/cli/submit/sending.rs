@@ -6,13 +6,14 @@ use indicatif::ProgressBar;
 use serde_json::{Map, Value};
 
 use super::files::Source;
+use super::keys::Keys;
 use super::outcome::{self, Outcome};
 use super::sender::{Item, Sender};
 use super::submission_log::{self, SubmissionLog};
 use super::unfinished::Unfinished;
 use super::{AT_ONCE, JobArgs, labels};
 use crate::connection::client::Client;
-use crate::error::Failure;
+use crate::error::{Failure, Kind};
 use crate::jobs::awaited_end::AwaitedEnd;
 use crate::jobs::wait;
 use crate::terminal::output::{self, say};
@@ -28,23 +29,32 @@ pub(super) async fn submit(
     then: impl AsyncFnOnce(Vec<Outcome>) -> Vec<Outcome>,
 ) -> Result<(Vec<Outcome>, SubmissionLog), Failure> {
     let module = args.module.read()?;
-    let unfinished = args.is_repeatable(&sources).then(|| Unfinished::of_this_command(&sources)).flatten();
+    let attachments = tokio::select! {
+        attachments = args.resolve(&mut spec, client) => attachments?,
+        () = submission_log::interrupted() => return Err(Failure::new(Kind::Interrupted, "interrupted")),
+    };
+    let unfinished = args.is_repeatable(&sources).then(|| Unfinished::of_this_command(&spec, &sources)).flatten();
     let continued = unfinished.as_ref().and_then(|unfinished| unfinished.take(clock::now()));
     if continued.is_some() {
         say("continuing the interrupted submission: accepted jobs are not submitted again");
     }
     let log = SubmissionLog::new(args.idempotency_key.clone().or(continued), sources.len().max(1), waits);
     let work = async {
-        let attachments = args.resolve(&mut spec, client).await?;
+        let (mut keys, labels) = (Keys::new(log.key(), sources.len().max(1)), labels::of(&sources, &args.named()));
+        if args.idempotency_key.is_some() {
+            keys.follow_earlier((&sources, &labels), &args.named(), client).await?;
+        }
         for attachment in &attachments {
             attachment.upload(client, true).await?;
         }
         let mut sender = Sender::new(client, &spec, module.as_ref(), &attachments, log.is_single());
         sender.awaited = awaited;
-        let labels =
-            labels::of(&sources, &args.named()).into_iter().map(|it| it.filter(|_| !spec.contains_key("name")));
-        let outcomes =
-            submit_all(async |item| sender.send(item).await, sources.into_iter().zip(labels).collect(), &log).await;
+        let labels = labels.into_iter().map(|it| it.filter(|_| !spec.contains_key("name")));
+        let send = async |item: &Item| match args.has_relative_deadline() {
+            true => sender.send_with_any_deadline(item).await,
+            false => sender.send(item).await,
+        };
+        let outcomes = submit_all(send, sources.into_iter().zip(labels).collect(), &keys, &log).await;
         outcome::warn_of_ended(&outcomes);
         Ok::<_, Failure>(then(outcomes).await)
     };
@@ -64,6 +74,7 @@ pub(super) async fn submit(
 pub(super) async fn submit_all(
     send: impl AsyncFn(&Item) -> Result<Value, Failure>,
     inputs: Vec<(Source, Option<String>)>,
+    keys: &Keys,
     log: &SubmissionLog,
 ) -> Vec<Outcome> {
     let given: Vec<_> = inputs.into_iter().map(|(source, label)| (Some(source), label)).collect();
@@ -72,7 +83,7 @@ pub(super) async fn submit_all(
     let bar = &if log.is_single() { ProgressBar::hidden() } else { output::progress(given.len() as u64, "submitting") };
     let first = stream::iter(given.into_iter().enumerate()).map(async |(turn, (source, label))| {
         let name = source.as_ref().map_or_else(|| "spec".to_owned(), Source::name);
-        let item = Item { turn, key: log.key_of(&name), label, source };
+        let item = Item { turn, key: keys.next(turn, &name), label, source };
         let job = send(&item).await;
         bar.inc(1);
         if let Ok(job) = &job {

@@ -1,10 +1,8 @@
-//! The progress of a submission, and the idempotency keys with which it can be repeated after an interruption.
+//! The progress of a submission, and the idempotency key with which it can be repeated after an interruption.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 
 use ciro_base::clock;
-use ciro_domain::Digest;
 use futures::future::select_all;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
@@ -23,8 +21,6 @@ pub(crate) struct SubmissionLog {
     waits: bool,
     /// The command finds its earlier jobs by their names, so it needs no key.
     is_update: bool,
-    /// How often each name occurred among the inputs so far.
-    names: RefCell<BTreeMap<String, u32>>,
     accepted: RefCell<Vec<String>>,
     count: Cell<usize>,
 }
@@ -36,8 +32,7 @@ impl SubmissionLog {
         if inputs > 1 && made_up {
             say(&format!("to repeat this command without creating jobs twice, add --idempotency-key {key}"));
         }
-        let (names, accepted, count) = (RefCell::default(), RefCell::default(), Cell::default());
-        Self { key, inputs, waits, is_update: false, names, accepted, count }
+        Self { key, inputs, waits, is_update: false, accepted: RefCell::default(), count: Cell::default() }
     }
 
     pub fn of_update(inputs: usize) -> Self {
@@ -50,20 +45,6 @@ impl SubmissionLog {
 
     pub fn is_single(&self) -> bool {
         self.inputs == 1
-    }
-
-    /// The idempotency key of an input: the command's key if there is only one input, otherwise derived from it.
-    pub fn key_of(&self, name: &str) -> String {
-        if self.is_single() {
-            // A header cannot carry every key that many inputs can have, such as "run 1".
-            let fits = self.key.len() <= 255 && self.key.bytes().all(|byte| byte.is_ascii_graphic());
-            return if fits { self.key.clone() } else { hex::encode(Digest::of(self.key.as_bytes()).0) };
-        }
-        let mut names = self.names.borrow_mut();
-        let before = names.entry(name.to_owned()).or_default();
-        *before += 1;
-        let digest = Digest::of(format!("{}\n{before}\n{name}", self.key).as_bytes());
-        hex::encode(&digest.0[..16])
     }
 
     /// Records an accepted job. If the command waits for a single job, its id is printed at once.
@@ -128,17 +109,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn a_repetition_with_the_same_key_gives_each_input_the_same_key() {
-        let log = |key: &str| SubmissionLog::new(Some(key.to_owned()), 3, false);
-        let keys = |log: SubmissionLog| ["a", "b", "a"].map(|name| log.key_of(name));
-        let first = keys(log("k"));
-        assert_eq!(first, keys(log("k")));
-        assert!(first[0] != first[1] && first[0] != first[2], "two inputs with the same name are two jobs");
-        assert_ne!(first[0], keys(log("l"))[0]);
-        assert_eq!(SubmissionLog::new(Some("k".to_owned()), 1, false).key_of("a"), "k");
-    }
 
     #[test]
     fn an_interruption_lists_accepted_jobs_and_how_to_continue() {

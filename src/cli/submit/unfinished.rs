@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use ciro_base::files;
 use ciro_domain::{Digest, Timestamp};
+use serde_json::{Map, Value};
 
 use super::files::Source;
 use crate::connection::login_file::user_file;
@@ -29,11 +30,13 @@ pub(crate) struct Unfinished {
 }
 
 impl Unfinished {
-    /// `None` if this user has no directory for it.
-    pub fn of_this_command(sources: &[Source]) -> Option<Self> {
+    /// `None` if this user has no directory for it. `spec` has the digests of the attachments, and the parents.
+    pub fn of_this_command(spec: &Map<String, Value>, sources: &[Source]) -> Option<Self> {
+        let fields = spec.iter().filter(|(name, _)| !["secrets", "deadline"].contains(&name.as_str()));
+        let fields = fields.map(|(_, value)| value.to_string().into());
         let nodes = std::env::var_os("CIRO_NODE").unwrap_or_default();
         let directory = std::env::current_dir().ok()?.into_os_string();
-        let words = std::env::args_os().skip(1).chain([nodes, directory]);
+        let words = std::env::args_os().skip(1).chain([nodes, directory]).chain(fields);
         let path = user_file(("XDG_STATE_HOME", ".local/state"), FILE, |name| std::env::var_os(name))?;
         Some(Self { path, command: digest(words, sources) })
     }
@@ -66,8 +69,10 @@ fn digest(words: impl Iterator<Item = OsString>, sources: &[Source]) -> String {
         bytes.extend_from_slice(&stamp(Path::new(&word)));
     }
     for source in sources {
-        if let Source::File(path) = source {
-            bytes.extend_from_slice(&stamp(path));
+        match source {
+            Source::File(path) => bytes.extend_from_slice(&stamp(path)),
+            Source::OutputOf { id, .. } => bytes.extend_from_slice(id.as_bytes()),
+            Source::Given { .. } | Source::Spooled { .. } => {}
         }
     }
     hex::encode(Digest::of(&bytes).0)

@@ -12,6 +12,8 @@ mod keys;
 mod members;
 mod reuse;
 
+use std::collections::BTreeSet;
+
 use ciro_domain::plural::{counted, counted_as};
 use serde_json::{Map, Value};
 
@@ -60,6 +62,9 @@ pub(super) async fn run(
     reuse::choose(&mut inputs, &members, &sender, client).await?;
     say_plan(&inputs, &members.jobs);
     warn_of_reuse(&inputs, &spec);
+    if !spec.contains_key("resume_from") {
+        warn_of_checkpoints(&inputs, &members.jobs);
+    }
 
     let due = inputs.iter().filter(|input| input.reused.is_none());
     let due: Vec<_> =
@@ -70,8 +75,9 @@ pub(super) async fn run(
         for attachment in &attachments {
             attachment.upload(client, true).await?;
         }
-        let keys = Keys::new(&members, &sender, client);
-        submitted = submit_all(async |item| keys.send(item).await, due, log).await.into_iter();
+        let keys = Keys::new(&members, &sender);
+        let shown = super::keys::Keys::new(log.key(), due.len());
+        submitted = submit_all(async |item| keys.send(item).await, due, &shown, log).await.into_iter();
     }
     let (mut outcomes, mut chosen) = (vec![], vec![]);
     for Input { source, name, reused } in inputs {
@@ -119,8 +125,7 @@ fn say_plan(inputs: &[Input], jobs: &[Value]) {
     for input in inputs {
         newest.remove(&*input.name);
     }
-    let reused: std::collections::BTreeSet<_> =
-        inputs.iter().filter_map(|it| it.reused.as_ref()?["id"].as_str()).collect();
+    let reused: BTreeSet<_> = inputs.iter().filter_map(|it| it.reused.as_ref()?["id"].as_str()).collect();
     let is_gone = |job: &&Value| {
         newest.contains_key(name_of(job).unwrap_or_default())
             && job["id"].as_str().is_some_and(|id| !reused.contains(id))
@@ -128,6 +133,22 @@ fn say_plan(inputs: &[Input], jobs: &[Value]) {
     let gone: Vec<&str> = members().filter(is_gone).filter_map(|job| name_of(job).or(job["id"].as_str())).collect();
     if !gone.is_empty() {
         say(&format!("these inputs are gone, and their jobs leave the batch: {}", first_names(&gone, gone.len())));
+    }
+}
+
+/// An update starts every job from the beginning.
+fn warn_of_checkpoints(inputs: &[Input], jobs: &[Value]) {
+    let due: BTreeSet<&str> = inputs.iter().filter(|input| input.reused.is_none()).map(|it| &*it.name).collect();
+    let has_checkpoint =
+        |job: &&Value| job["replaced"] != true && job["state"] != "completed" && job["saved"].is_object();
+    let named = jobs.iter().filter(has_checkpoint).filter(|job| due.contains(name_of(job).unwrap_or_default()));
+    let ids: Vec<&str> = named.filter_map(|job| job["id"].as_str()).collect();
+    if !ids.is_empty() {
+        say(&format!(
+            "warning: these jobs have checkpoints, but their inputs start from the beginning: {}. To continue one \
+             instead, cancel its new job, and use `job submit --resume-from ID INPUT`",
+            first_names(&ids, ids.len())
+        ));
     }
 }
 

@@ -64,7 +64,7 @@ pub fn seconds(text: &str) -> Result<u64, &'static str> {
 }
 
 /// A time, or a duration from now on. The node judges a time.
-pub fn time_ahead(text: &str) -> Result<String, std::convert::Infallible> {
+pub fn time_ahead(text: &str) -> String {
     let ahead = ciro_base::text_input::parse_duration(text, 1).map(|ms| ciro_base::clock::now().after_ms(ms));
-    Ok(ahead.map_or_else(|| text.to_owned(), ciro_submission::json_format::time))
+    ahead.map_or_else(|| text.to_owned(), ciro_submission::json_format::time)
 }

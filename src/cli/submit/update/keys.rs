@@ -10,13 +10,11 @@ use ciro_domain::Digest;
 use serde_json::Value;
 
 use super::members::Members;
-use crate::connection::client::{Call, Client, fresh, job_path};
 use crate::error::Failure;
 use crate::submit::sender::{Item, Sender};
 
 pub(super) struct Keys<'a> {
     sender: &'a Sender<'a>,
-    client: &'a Client,
     /// The text that all keys of the update have in common.
     base: String,
     /// The jobs that the update has seen. Each is either used already, or does not fit.
@@ -24,10 +22,10 @@ pub(super) struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
-    pub fn new(members: &'a Members<'a>, sender: &'a Sender<'a>, client: &'a Client) -> Self {
+    pub fn new(members: &'a Members<'a>, sender: &'a Sender<'a>) -> Self {
         let revision = members.revision.map_or_else(|| clock::uuid().to_string(), |revision| revision.to_string());
         let seen = members.jobs.iter().filter_map(|job| job["id"].as_str()).collect();
-        Self { sender, client, base: format!("update\n{}\n{revision}", members.tag), seen }
+        Self { sender, base: format!("update\n{}\n{revision}", members.tag), seen }
     }
 
     pub async fn send(&self, item: &Item) -> Result<Value, Failure> {
@@ -36,7 +34,7 @@ impl<'a> Keys<'a> {
             let digest = Digest::of(format!("{}\n{counter}\n{name}", self.base).as_bytes());
             let item = Item { key: hex::encode(&digest.0[..16]), ..item.clone() };
             let job = match self.sender.send(&item).await {
-                Err(conflict) if conflict.has_code("idempotency_conflict") => self.equal_job(&item).await?,
+                Err(conflict) if conflict.has_code("idempotency_conflict") => self.sender.equal_job(&item).await?,
                 Err(removed) if removed.has_code("job_forgotten") => None,
                 sent => Some(sent?),
             };
@@ -45,17 +43,5 @@ impl<'a> Keys<'a> {
             }
             counter += 1;
         }
-    }
-
-    /// The job that has the key, if it differs only in its deadline. That is so if both were given as a duration.
-    async fn equal_job(&self, item: &Item) -> Result<Option<Value>, Failure> {
-        let found = self.client.call(&fresh("/jobs/keyed").query("key", &item.key)).await?.body;
-        let id = found["ids"][0].as_str().filter(|id| !self.seen.contains(id));
-        let (Some(id), Some(source)) = (id, &item.source) else { return Ok(None) };
-        let compare = Call::post(format!("{}/compare", job_path(id))).body(self.sender.with_digest_of(source).await?);
-        if self.client.call(&compare.idempotent()).await?.body["same"] != true {
-            return Ok(None);
-        }
-        Ok(Some(self.client.call(&fresh(&job_path(id))).await?.body))
     }
 }

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::members::Members;
 use super::{Input, is_usable};
@@ -25,6 +25,25 @@ struct Alike<'a> {
     /// Positions among the inputs.
     inputs: Vec<usize>,
     jobs: Vec<&'a Value>,
+    /// Of the jobs that have failed or were cancelled. A job that continues from one is still the work of its input.
+    checkpoints: Vec<Value>,
+}
+
+impl Alike<'_> {
+    async fn is_done_by(&self, job: &Value, client: &Client) -> Result<bool, Failure> {
+        if fits(job, &self.submission, client).await? {
+            return Ok(true);
+        }
+        let mut resumed = self.submission.clone();
+        let may_resume = resumed["resume_from"].is_null() && !resumed["save_every_secs"].is_null();
+        for checkpoint in self.checkpoints.iter().filter(|_| may_resume) {
+            resumed["resume_from"] = checkpoint.clone();
+            if fits(job, &resumed, client).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
 }
 
 pub(super) async fn choose(
@@ -38,7 +57,7 @@ pub(super) async fn choose(
     let compare = async |mut alike: Alike<'_>| {
         let mut fitting = vec![];
         for job in std::mem::take(&mut alike.jobs) {
-            if fits(job, &alike.submission, client).await? && outputs.has(job, client).await? {
+            if alike.is_done_by(job, client).await? && outputs.has(job, client).await? {
                 fitting.push(job.clone());
             }
         }
@@ -64,6 +83,12 @@ async fn group<'a>(inputs: &[Input], members: &'a Members<'_>, sender: &Sender<'
     for job in members.jobs.iter().filter(|job| is_usable(job)) {
         let name = file_name(job["name"].as_str().unwrap_or_default());
         groups.entry((name, content_of(job))).or_default().jobs.push(job);
+    }
+    for job in members.jobs.iter().filter(|job| !is_usable(job) && job["saved"].is_object()) {
+        let name = file_name(job["name"].as_str().unwrap_or_default());
+        if let Some(alike) = groups.get_mut(&(name, content_of(job))) {
+            alike.checkpoints.push(json!({"sha256": job["saved"]["sha256"], "size": job["saved"]["size"]}));
+        }
     }
     let names: BTreeSet<String> = groups.keys().map(|(name, _)| name.clone()).collect();
     let known = inputs.iter().enumerate().filter(|(_, input)| names.contains(&file_name(&input.name)));

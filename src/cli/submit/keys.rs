@@ -1,0 +1,142 @@
+//! The idempotency key of each input follows from the command's key and the input's path. A single input has the
+//! command's key itself.
+//!
+//! A repeated command may write its paths in another way, or find another number of files in its directory. So it asks
+//! the cluster which keys were used before. The keys of a first submission are those of all releases.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use ciro_domain::Digest;
+
+use super::files::Source;
+use crate::connection::client::{Client, fresh, job_path};
+use crate::error::{Failure, Kind};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Spelling {
+    AsGiven,
+    Relative,
+    AfterDot,
+    Absolute,
+}
+
+impl Spelling {
+    const ALL: [Self; 4] = [Self::AsGiven, Self::Relative, Self::AfterDot, Self::Absolute];
+
+    fn of(self, name: &str) -> String {
+        let absolute = || std::path::absolute(name).ok();
+        let relative = || Some(absolute()?.strip_prefix(std::env::current_dir().ok()?).ok()?.to_owned());
+        let path = match self {
+            Self::AsGiven => None,
+            Self::Relative => relative(),
+            Self::AfterDot => relative().map(|path| Path::new(".").join(path)),
+            Self::Absolute => absolute(),
+        };
+        path.map_or_else(|| name.to_owned(), |path| path.display().to_string())
+    }
+}
+
+pub(super) struct Keys {
+    command: String,
+    spelling: Spelling,
+    /// The position of the input that has the command's key.
+    plain: Option<usize>,
+    /// How often each name occurred among the inputs so far.
+    names: RefCell<BTreeMap<String, u32>>,
+}
+
+impl Keys {
+    pub fn new(command: &str, inputs: usize) -> Self {
+        let plain = (inputs == 1).then_some(0);
+        Self { command: command.to_owned(), spelling: Spelling::AsGiven, plain, names: RefCell::default() }
+    }
+
+    /// Call it once for each input, in their order.
+    pub fn next(&self, position: usize, name: &str) -> String {
+        if self.plain == Some(position) {
+            return self.plain_key();
+        }
+        let mut names = self.names.borrow_mut();
+        let count = names.entry(name.to_owned()).or_default();
+        *count += 1;
+        self.derived(*count, &self.spelling.of(name))
+    }
+
+    /// A header cannot carry every key that many inputs can have, such as "run 1".
+    fn plain_key(&self) -> String {
+        let fits = self.command.len() <= 255 && self.command.bytes().all(|byte| byte.is_ascii_graphic());
+        if fits { self.command.clone() } else { hex::encode(Digest::of(self.command.as_bytes()).0) }
+    }
+
+    fn derived(&self, count: u32, name: &str) -> String {
+        hex::encode(&Digest::of(format!("{}\n{count}\n{name}", self.command).as_bytes()).0[..16])
+    }
+
+    /// Takes the keys that an earlier run has given to these files. `named` are the paths on the command line.
+    pub async fn follow_earlier(
+        &mut self,
+        (sources, labels): (&[Source], &[Option<String>]),
+        named: &[PathBuf],
+        client: &Client,
+    ) -> Result<(), Failure> {
+        let are_files = sources.iter().all(|source| matches!(source, Source::File(_)));
+        if !are_files || (sources.len() < 2 && !named.iter().any(|path| path.is_dir())) {
+            return Ok(());
+        }
+        let spelling = self.earlier_spelling(sources, client).await?;
+        self.spelling = spelling.unwrap_or(Spelling::AsGiven);
+        self.plain = match job_with(&self.plain_key(), client).await? {
+            Some(id) => position_of(&id, labels, client).await?.or(self.plain.filter(|_| spelling.is_none())),
+            None => self.plain.filter(|_| spelling.is_none()),
+        };
+        Ok(())
+    }
+
+    /// Asks for the oldest file, which an earlier run has most likely had too, and for the first one.
+    async fn earlier_spelling(&self, sources: &[Source], client: &Client) -> Result<Option<Spelling>, Failure> {
+        let changed = |source: &&Source| std::fs::metadata(source.name()).and_then(|it| it.modified()).ok();
+        for source in sources.iter().min_by_key(changed).into_iter().chain(sources.first()) {
+            for spelling in Spelling::ALL {
+                if job_with(&self.derived(1, &spelling.of(&source.name())), client).await?.is_some() {
+                    return Ok(Some(spelling));
+                }
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Nodes of early versions do not tell.
+async fn job_with(key: &str, client: &Client) -> Result<Option<String>, Failure> {
+    match client.call(&fresh("/jobs/keyed").query("key", key)).await {
+        Ok(answer) => Ok(answer.body["ids"][0].as_str().map(str::to_owned)),
+        Err(failure) if failure.kind == Kind::Refused => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The input that has this job's name.
+async fn position_of(id: &str, labels: &[Option<String>], client: &Client) -> Result<Option<usize>, Failure> {
+    let job = client.call(&fresh(&job_path(id))).await?.body;
+    Ok(labels.iter().position(|label| label.is_some() && label.as_deref() == job["name"].as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repetition_with_the_same_key_gives_each_input_the_same_key() {
+        let keys = |command: &str| {
+            let keys = Keys::new(command, 3);
+            [(0, "a"), (1, "b"), (2, "a")].map(|(position, name)| keys.next(position, name))
+        };
+        let first = keys("k");
+        assert_eq!(first, keys("k"));
+        assert!(first[0] != first[1] && first[0] != first[2], "two inputs with the same name are two jobs");
+        assert_ne!(first[0], keys("l")[0]);
+        assert_eq!(Keys::new("k", 1).next(0, "a"), "k");
+    }
+}
