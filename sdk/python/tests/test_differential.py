@@ -12,12 +12,14 @@ import tarfile
 from pathlib import Path
 
 import numpy
+import pandas
 import pytest
 from test_projects import wheel
 
 from ciro import CiroError, JobFailed, RemoteError, VerificationError
 from ciro._functions.capture.captured import Captured
 from ciro._functions.capture.modules import OwnModules
+from ciro._functions.on_worker._ciro.encoding import Encoder
 from ciro._functions.results import answers
 from ciro._functions.results.origin import Origin
 from ciro._functions.warned import Warned
@@ -168,6 +170,11 @@ def read(result, sent, **more):
             entry.size = len(content)
             tar.addfile(entry, io.BytesIO(content.encode()))
     return answers.read(io.BytesIO(archive.getvalue()), "", 1, 1 << 20, False, sent)[0]
+
+
+def test_levels_of_an_index_whose_names_are_numbers_keep_their_places():
+    index = pandas.MultiIndex.from_tuples([("ann", "bob")], names=[1, 0])
+    assert read({"value": Encoder(io.BytesIO(), False).encode(index)}, None).equals(index)
 
 
 def test_a_malicious_answer_imports_nothing_and_runs_no_code():

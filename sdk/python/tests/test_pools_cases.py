@@ -21,7 +21,7 @@ from conftest import ROOT, running_apart, until
 from test_executor import PROGRAMS, jobs_of, others, run_other
 from test_projects import wheel
 
-from ciro import Client, RemoteError
+from ciro import CiroError, Client, RemoteError
 from ciro._functions.capture.captured import Captured
 from ciro._functions.capture.modules import OwnModules
 from ciro._functions.packages.requirements import Requirements
@@ -446,7 +446,7 @@ def test_appending_below_writes_loses_no_text(ciro, caplog):
     assert sorted(it.read_text() for it in Path("out").iterdir()) == ["0", "1", "old"]
 
 
-@pytest.mark.parametrize("way", ["equal texts", "crash", "shell", "fork", "sent", "redundancy"])
+@pytest.mark.parametrize("way", ["equal texts", "crash", "shell", "fork", "touch", "sent", "redundancy"])
 def test_every_way_to_append_keeps_the_local_file(ciro, way):
     def note(number):
         if way == "shell":
@@ -455,6 +455,8 @@ def test_every_way_to_append_keeps_the_local_file(ciro, way):
             os._exit(1)
         if way == "fork" and (child := os.fork()):
             return os.waitpid(child, 0)[1]
+        if way == "touch":
+            Path("out/log").touch()
         with open("out/log", "a") as file:
             file.write("new")
         if way == "fork":
@@ -484,6 +486,19 @@ def test_a_file_that_a_single_call_leaves_open_is_whole(ciro):
 
     ciro.function(writes=["out"])(write).remote()
     assert Path("out/log").read_text() == "row"
+
+
+def test_a_job_may_write_more_than_ten_thousand_files(ciro):
+    ciro.function(writes=["out"])(lambda: [Path(f"out/{it}").touch() for it in range(10_001)]).remote()
+    assert len(os.listdir("out")) == 10_001
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_a_key_is_refused_with_and_without_secrets(ciro, first):
+    functions = [ciro.function(abs), ciro.function(abs, secrets={"A": "b"}, trusted=True)]
+    assert list(functions[first].map([-1, -2], key=f"secrets-{first}")) == [1, 2]
+    with pytest.raises(CiroError, match="secrets"):
+        functions[1 - first].map([-1, -2], key=f"secrets-{first}")
 
 
 def test_writes_with_checkpoints_is_warned_of(ciro, caplog):

@@ -18,10 +18,10 @@ from typing import Any
 
 from ._awaited import Answer
 from ._ends import Ends
-from ._errors import ApiError, SubmissionRefused
+from ._errors import ApiError, CiroError, SubmissionRefused
 from ._interrupts import cancel_by_key, name_submitted
 from ._jobs import AsyncJob, post_job
-from ._keyed import MapSize, error_if_incomplete, find_map, key_at, size_of
+from ._keyed import Keyed, MapSize, error_if_incomplete, find_map, key_at, size_of
 from ._submission import Input, submission
 from ._tasks import in_order
 from ._transport import NO_ROOM, Retries, Transport, log
@@ -89,8 +89,8 @@ class Mapper:
         self._size: MapSize | None = None
         # The inputs whose batches have been sent, and the refusal of the first one whose job is removed.
         self._sent = 0
-        # The number of jobs that the key had before, once that was asked.
-        self._existing: int | None = None if key else 0
+        # The jobs that the key had before, once that was asked.
+        self._existing: Keyed | None = None if key else Keyed(self.key, [], set())
         self._removed: ApiError | None = None
         # The map has one job, and the caller waits for its result at once.
         self.is_awaited = False
@@ -147,6 +147,8 @@ class Mapper:
     async def _flush(self) -> None:
         batch, self._batch, self._batch_bytes = self._batch, [], 0
         start, self._sent = self._sent, self._sent + len(batch)
+        if batch and start == 0 and (self._common.get("secrets") or len(batch) > 1):
+            await self._refuse_other_secrets()
         if self._common.get("secrets"):
             # A batch takes no secrets.
             for position, line in enumerate(batch, start):
@@ -157,18 +159,26 @@ class Mapper:
                     await self._raise_or_postpone(error)
         elif batch:
             # A node accepts each line by itself, so the known ones go first: after a conflict nothing new may run.
-            known = min(max(await self._count_existing() - start, 0), len(batch)) if len(batch) > 1 else 0
+            known = min(max(len((await self._find_existing()).ids) - start, 0), len(batch)) if len(batch) > 1 else 0
             for first, lines in [(0, batch[:known]), (known, batch[known:])]:
                 if lines:
                     await self._submit(lines, start, first)
 
-    async def _count_existing(self) -> int:
+    async def _find_existing(self) -> Keyed:
         if self._existing is None:
-            self._existing = 0
+            self._existing = Keyed(self.key, [], set())
             # Nodes of the first releases cannot look for a key.
             with contextlib.suppress(ApiError):
-                self._existing = len((await find_map(self._transport, self.key)).ids)
+                self._existing = await find_map(self._transport, self.key)
         return self._existing
+
+    async def _refuse_other_secrets(self) -> None:
+        """Jobs with secrets are sent alone, and for a node their keys differ from those of a batch."""
+        for job_id in (await self._find_existing()).kept()[-1:]:
+            job = await self._transport.call("GET", f"/jobs/{job_id}")
+            if bool(job.get("secret_names")) != bool(self._common.get("secrets")):
+                detail = f"the map with the key {self.key!r} differs in its secrets"
+                raise CiroError("idempotency_conflict", detail, "Pass the same names of secrets, or use a new key.")
 
     async def _raise_or_postpone(self, error: ApiError) -> None:
         """A map that was interrupted submits its remaining inputs, although retention has removed earlier jobs."""

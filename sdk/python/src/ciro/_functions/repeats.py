@@ -7,6 +7,7 @@ keeps the name as long as the job, and the name has the digest of the list.
 Invariant: a repeat is used only for the very positions for which it was submitted.
 """
 
+import asyncio
 import hashlib
 import json
 import re
@@ -14,11 +15,12 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from .._errors import ApiError, CiroError, VerificationError
-from .._keyed import Keyed, find_map, key_of_repeat, repeats_of, submission_of
+from .._keyed import Keyed, MapSize, find_map, key_of_repeat, repeats_of, submission_of
 from .._results import Download
 from .._transport import Transport, log
 
 MARK_PREFIX = ".ciro-repeat-"
+_IDLE_SECS = 15
 
 
 class Mark(NamedTuple):
@@ -66,7 +68,8 @@ async def after(transport: Transport, key: str, total: int, likely: Sequence[lis
         detail = f"these are only {total} of the {mark.total} calls of the map, which has been repeated already"
         raise CiroError("other_arguments", detail, "Pass all its items in their order, also those that succeeded.")
     if mark and mark.positions:
-        return Repeat(first, mark.positions, mark.size)
+        jobs = await _when_submitted(transport, first, MapSize(len(mark.positions), mark.size).jobs)
+        return Repeat(jobs, mark.positions, mark.size)
     for positions in likely:
         if (found := await find_map(transport, _key_by_positions(key, positions))).ids:
             own = await _mark_of(transport, found, [positions])
@@ -79,6 +82,16 @@ async def after(transport: Transport, key: str, total: int, likely: Sequence[lis
         first.key,
     )
     return Repeat(Keyed(_key_by_positions(key, likely[0]), [], set()), [])
+
+
+async def _when_submitted(transport: Transport, found: Keyed, count: int) -> Keyed:
+    """Another process may still be submitting the repeat. One that gets no further job for a while was interrupted."""
+    idle_secs = 0
+    while len(found.ids) < count and idle_secs < _IDLE_SECS:
+        await asyncio.sleep(1)
+        newer = await find_map(transport, found.key)
+        found, idle_secs = newer, idle_secs + 1 if len(newer.ids) == len(found.ids) else 0
+    return found
 
 
 def _key_by_positions(key: str, positions: list[int]) -> str:

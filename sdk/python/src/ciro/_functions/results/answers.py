@@ -36,7 +36,7 @@ def read(
         with tarfile.open(fileobj=archive, mode="r:") as tar:
             if (size := tar.getmember(".ciro-bytes").size) > max_bytes:
                 raise too_large(job_id, f"{size} bytes")
-            decoder = Decoder(_member(tar, ".ciro-bytes"), may_unpickle, origin)
+            decoder = Decoder(_member(tar, ".ciro-bytes"), may_unpickle, origin, max_bytes)
             results = json.loads(_text(tar, ".ciro-results", job_id, max_bytes), object_hook=decoder.decode)
             if type(results) is not list or len(results) != (calls or len(results) or 1):
                 raise ValueError(f"it does not answer {calls} calls")

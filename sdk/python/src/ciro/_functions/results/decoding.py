@@ -28,7 +28,9 @@ from . import own_classes
 from .origin import Origin
 from .remote_errors import printable
 
-_FILES_MAX = 10_000
+# A result may have so many files, or one for each block of the bytes that it may have.
+_FILES_LEAST = 10_000
+_BLOCK_BYTES = 4096
 _FROM_TEXT: dict[str, Callable[[str], object]] = {
     "int": lambda digits: int(digits, 16),
     "date": datetime.date.fromisoformat,
@@ -57,9 +59,9 @@ class _Unpickler(pickle.Unpickler):
 class Decoder:
     """Without `origin`, no class is known: a dataclass becomes a dict, and a member of an enum its name."""
 
-    def __init__(self, file: IO[bytes], may_unpickle: bool, origin: Origin | None) -> None:
+    def __init__(self, file: IO[bytes], may_unpickle: bool, origin: Origin | None, max_bytes: int) -> None:
         self._file, self._may_unpickle, self._origin = file, may_unpickle, origin
-        self._left, self._files_left = file.seek(0, io.SEEK_END), _FILES_MAX
+        self._left, self._files_left = file.seek(0, io.SEEK_END), max(_FILES_LEAST, max_bytes // _BLOCK_BYTES)
         file.seek(0)
 
     def decode(self, fields: dict[str, Any]) -> object:
@@ -122,7 +124,8 @@ class Decoder:
     def _count_file(self) -> None:
         self._files_left -= 1
         if self._files_left < 0:
-            raise ValueError(f"it has more than {_FILES_MAX} files")
+            hint = f"Raise max_result_bytes, which allows a file for each {_BLOCK_BYTES} bytes, and read it again."
+            raise VerificationError("result_too_large", "the result has too many files", hint)
 
     def _new_path(self, name: str) -> Path:
         self._count_file()

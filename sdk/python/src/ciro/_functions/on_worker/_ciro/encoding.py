@@ -176,7 +176,9 @@ class Encoder:
             return self._with_attrs(value, series)
         if isinstance(value, pandas.Index):
             names = self.encode(list(value.names))
-            index = tag("index", names, [self._column(value.get_level_values(it)) for it in range(value.nlevels)])
+            # pandas takes a number for a name first.
+            unnamed = value.set_names([None] * value.nlevels)
+            index = tag("index", names, [self._column(unnamed.get_level_values(it)) for it in range(value.nlevels)])
             if (step := getattr(value, "freq", None)) and not has_name(pandas, step):
                 return without("the frequency of an index", index)
             return tag("frequency", index, step.freqstr) if step else index

@@ -33,7 +33,6 @@ class Writes:
             sys.addaudithook(self._on_event)
 
     def is_untouched(self, path: str) -> bool:
-        """Also true for a file that does not exist yet."""
         return self._sent.get(path) == stamp_of(os.path.join(self._root, path))
 
     def appended(self) -> list[str]:
@@ -54,7 +53,7 @@ class Writes:
                 self._note(os.path.relpath(path, self._root))
 
     def _note(self, path: str) -> None:
-        if path.startswith(self._directories) and self.is_untouched(path):
+        if path.startswith(self._directories):
             with open(os.path.join(self._root, APPENDED), "ab", buffering=0) as file:
                 file.write(os.fsencode(path) + b"\0")
 
@@ -62,7 +61,9 @@ class Writes:
 def targets_of(event: str, args: tuple[Any, ...]) -> list[str]:
     """The files that an audited event appends to."""
     if event == "open":
-        return [os.fsdecode(args[0])] if args[2] & os.O_APPEND else []
+        # A zip file is continued through "r+", and made if that fails.
+        is_continued = args[2] & os.O_RDWR and not args[2] & os.O_CREAT and stamp_of(args[0]) is None
+        return [os.fsdecode(args[0])] if args[2] & os.O_APPEND or is_continued else []
     words, directory = ([args[0]], None) if event == "os.system" else args[1:3]
     found = (names for word in words for names in APPENDS_TO.findall(os.fsdecode(word)))
     return [os.path.join(os.fsdecode(directory or "."), "".join(names)) for names in found]
