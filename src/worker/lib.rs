@@ -45,6 +45,8 @@ pub enum Error {
     File { path: PathBuf, action: &'static str, source: std::io::Error },
     #[error("another worker uses {}", path.display())]
     InUse { path: PathBuf },
+    #[error("{} has files that no worker has made, and a worker would delete them: choose another data directory", path.display())]
+    Foreign { path: PathBuf },
     #[error(
         "another worker that started earlier uses the same key, so this data directory is a copy. Remove worker.key \
          from it to start a separate worker"

@@ -256,6 +256,9 @@ pub(super) fn work_directory(data_dir: &Path) -> PathBuf {
 /// Locks a data directory, so that only one worker uses it. The lock is held until it is dropped.
 pub(super) async fn lock(directory: &Path) -> Result<Flock<File>, Error> {
     let path = directory.join("worker.lock");
+    if !path.exists() && !directory.join("worker.key").exists() {
+        refuse_foreign_files(directory)?;
+    }
     let open = files::make_directory(directory)
         .and_then(|()| OpenOptions::new().create(true).truncate(false).write(true).open(&path));
     let mut file = open.map_err(|source| Error::File { path, action: "open", source })?;
@@ -268,6 +271,16 @@ pub(super) async fn lock(directory: &Path) -> Result<Flock<File>, Error> {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// A worker removes what it finds in its own directories. So they must be empty before its first start.
+fn refuse_foreign_files(directory: &Path) -> Result<(), Error> {
+    let own = ["work", "inputs", "outputs", "shared", "modules", "checkpoints", "logs", "outbox"];
+    let has_entries = |path: &PathBuf| path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+    own.map(|name| directory.join(name))
+        .into_iter()
+        .find(has_entries)
+        .map_or(Ok(()), |path| Err(Error::Foreign { path }))
 }
 
 async fn open(

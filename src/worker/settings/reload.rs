@@ -15,6 +15,9 @@ impl Settings {
         let args = self.args.as_ref().ok_or("this worker has no configuration to read")?;
         let layered = Layered::read(args.config.as_deref(), operator_files::variables(), args.flags());
         let new = layered.and_then(|layered| Self::check(&layered)).map_err(|error| error.to_string())?;
+        if priced_models(&self.file) != priced_models(&new.file) {
+            return Err("other models have prices than at the start, and that needs a restart".to_owned());
+        }
         let (before, after) = (keys(&self.file), keys(&new.file));
         let mut changed: Vec<&String> =
             before.keys().chain(after.keys().filter(|key| !before.contains_key(*key))).collect();
@@ -38,6 +41,11 @@ impl Settings {
         self.owner.run_past_hours = new.owner.run_past_hours;
         self.owner.hands_back_after_hours = new.owner.hands_back_after_hours;
     }
+}
+
+/// These names also decide which models are offered.
+fn priced_models(file: &File) -> Vec<&String> {
+    file.jobs.values().filter_map(|job| job.server.as_ref()).flat_map(|server| server.prices.keys()).collect()
 }
 
 fn is_reloaded(key: &str) -> bool {
