@@ -9,3 +9,4 @@ pub(crate) mod books;
 pub(crate) mod cost;
 pub(crate) mod coverage;
 pub(crate) mod currency;
+mod entry_key;

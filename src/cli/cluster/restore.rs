@@ -117,7 +117,8 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     restore_files::write(&backup, file.path(), &directory).await?;
     let (included, lacking) = backup.files_included_and_lacking();
     create_store(data, identity.id(), &members, &state, (&backup, file.path())).await?;
-    let may_be_billed_again = state.active_jobs_after(None).filter(|job| job.spec.is_backed()).count();
+    let unfinished = state.active_jobs_after(None);
+    let may_be_billed_again = unfinished.filter(|job| job.spec.is_backed() || job.spec.is_paid_from_credit()).count();
     let told = json!({
         "node_id": identity.id().to_string(),
         "data_dir": data,
@@ -132,7 +133,7 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     });
     if may_be_billed_again > 0 {
         say(&format!(
-            "warning: deposits pay for {may_be_billed_again} unfinished jobs. Those that the old cluster has finished since \
+            "warning: deposits or credit pay for {may_be_billed_again} unfinished jobs. Those that the old cluster has finished since \
              may be billed again"
         ));
     }

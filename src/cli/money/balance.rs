@@ -1,6 +1,5 @@
 //! `balance …`: what clients have for their prepaid jobs.
 
-use ciro_base::clock;
 use serde_json::{Value, json};
 
 use super::booked_amount::BookedAmount;
@@ -107,7 +106,13 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Unit { symbol, decimals, relabel } => {
             let body =
                 json!({"symbol": (symbol != "none").then_some(symbol), "decimals": decimals, "relabel": relabel});
-            name_unit(body, &nodes, remote).await
+            name_unit(body, &nodes, remote).await?;
+            if relabel {
+                output::say(
+                    "warning: a worker bids with the old decimals until it has learned the new ones. If they differ, restart all workers before the next job",
+                );
+            }
+            Ok(())
         }
     }
 }
@@ -119,8 +124,8 @@ async fn change(path: &str, args: Change, nodes: &Client, remote: &Remote) -> Re
     if let Some(note) = args.note {
         body["note"] = note.into();
     }
-    let key = args.idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
-    let shown = show(nodes, &Call::post(path).body(body).key(key), remote).await;
+    let send = async |call: &Call| show(nodes, call, remote).await;
+    let shown = super::entry_key::send_once(Call::post(path).body(body), args.idempotency_key, send).await;
     shown.map_err(|failure| match failure.message.contains("no token belongs") {
         true => failure.hint(
             "`token list` shows the clients. For an invited person who has not logged in, run `balance bind` first",

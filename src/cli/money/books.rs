@@ -2,7 +2,6 @@
 
 use std::io::IsTerminal;
 
-use ciro_base::clock;
 use ciro_domain::books::Month;
 use ciro_domain::books::payouts::Payee;
 use ciro_domain::currency::Currency;
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::booked_amount::BookedAmount;
 use super::currency;
+use super::entry_key::send_once;
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh};
 use crate::error::Failure;
@@ -152,8 +152,8 @@ pub async fn payout(command: PayoutCommand, remote: &Remote) -> Result<(), Failu
         PayoutCommand::Record { payee, amount, note, idempotency_key } => {
             let amount = amount.resolve("amount", currency::of_books(&nodes).await?.as_ref())?;
             let body = json!({"payee": payee.to_string(), "amount": amount.to_string(), "note": note});
-            let key = idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
-            change_payment(&nodes, &Call::post("/payouts/payments").body(body).key(key), remote).await
+            let send = async |call: &Call| change_payment(&nodes, call, remote).await;
+            send_once(Call::post("/payouts/payments").body(body), idempotency_key, send).await
         }
         PayoutCommand::Reverse { id, note } => {
             let call = Call::post("/payouts/reverse").body(json!({"id": id, "note": note})).idempotent();
@@ -173,9 +173,11 @@ async fn correct(args: Correction, nodes: &Client, remote: &Remote) -> Result<()
     let amount = args.add.or(args.subtract).map(|amount| amount.resolve("amount", currency.as_ref())).transpose()?;
     let amount = format!("{sign}{}", amount.unwrap_or_default());
     let body = json!({"payee": args.payee.to_string(), "amount": amount, "note": args.note});
-    let key = args.idempotency_key.unwrap_or_else(|| clock::uuid().to_string());
-    let correction = nodes.call(&Call::post("/payouts/corrections").body(body).key(key)).await?.body;
-    if remote.json { output::json(&correction) } else { table(vec![correction], CORRECTIONS, currency) }
+    let send = async |call: &Call| {
+        let correction = nodes.call(call).await?.body;
+        if remote.json { output::json(&correction) } else { table(vec![correction], CORRECTIONS, currency) }
+    };
+    send_once(Call::post("/payouts/corrections").body(body), args.idempotency_key, send).await
 }
 
 async fn change_payment(nodes: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {
