@@ -51,8 +51,10 @@ impl Home {
         self.cli(program, "job wait --timeout 120 --tag texts");
         let outputs = tempfile::tempdir().unwrap();
         self.cli(program, &format!("job result --tag texts --output-dir {}", outputs.path().display()));
-        for input in ["a", "b", "c"].map(|name| Path::new("inputs").join(name)) {
-            assert_eq!(fs::read(outputs.path().join(&input)).unwrap(), fs::read(self.dir.join(input)).unwrap());
+        for name in ["a", "b", "c"] {
+            let [input, output] =
+                [&self.dir.join("inputs"), outputs.path()].map(|dir| fs::read(dir.join(name)).unwrap());
+            assert_eq!(output, input);
         }
     }
 
