@@ -330,3 +330,20 @@ def test_the_owner_is_told_if_a_job_is_handed_back_without_its_checkpoint(ciro, 
         paused = subprocess.run([*worker.command, "pause", "--now"], capture_output=True, text=True)
         job.cancel()
     assert paused.returncode == 1 and "the last checkpoint of 1 job was not stored" in paused.stderr
+
+
+def test_a_job_that_is_resumed_right_after_its_cancel_has_its_last_steps(cli, ciro, worker, tmp_path):
+    script = f"[ ! -e $2/log ] || exit 0; echo step >$2/log; touch {tmp_path}/ran; exec sleep 60"
+    job = submit(ciro, script, save_every=600)
+    until((tmp_path / "ran").exists)
+    job.cancel()
+    assert "warning" not in cli("job", "submit", "--resume-from", job.id, "--payload", script, "--wait").stderr
+
+
+def test_a_new_worker_refuses_a_directory_whose_files_it_would_delete(devnet, tmp_path):
+    Path("work").mkdir()
+    Path("work/thesis").touch()
+    command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-worker"), "--noop", "--data-dir", tmp_path]
+    command.append(f"--coordinator={devnet.nodes()[0]['p2p']}")
+    said = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert "would delete them" in said.stderr and Path("work/thesis").exists()

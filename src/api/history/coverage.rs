@@ -28,6 +28,8 @@ struct Coverage {
     /// Even that list may lack jobs that ended before this time. Null if it lacks none.
     #[schema(format = DateTime)]
     complete_since: Option<String>,
+    /// Whether jobs are missing because no reachable member has their segment of the archive. They may come back.
+    has_lost_segment: bool,
 }
 
 /// `None` if the history lacks none of the `removed` jobs. `on_nodes` is the oldest end that the nodes have.
@@ -48,6 +50,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
     respond::json(&Coverage {
         on_nodes_since: on_nodes_since.map(json_format::time),
         uses_history: with_history.is_some(),
+        has_lost_segment: after_loss.is_some(),
         complete_since: with_history.unwrap_or(on_nodes_since).max(after_loss).map(json_format::time),
     })
 }

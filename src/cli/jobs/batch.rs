@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::job_list::{self, Fields};
-use crate::connection::client::{Client, fresh, job_path};
+use crate::connection::client::{Call, Client, fresh, job_path};
 use crate::error::{Failure, Kind, printable};
 use crate::money::coverage::Coverage;
 use crate::terminal::output::say;
@@ -59,6 +59,21 @@ impl Lists {
         };
         let lists = serde_json::from_value(body["batches"].take());
         lists.map(|lists| Self(Some(lists))).map_err(|error| Failure::because("read the answer", &error))
+    }
+
+    /// Fails if members may only be out of reach, so that an update does not pay for them again.
+    pub async fn ensure_no_lost_segment(&self, client: &Client) -> Result<(), Failure> {
+        let Some(list) = self.all().iter().find(|list| list.is_own && list.missing > 0) else { return Ok(()) };
+        let coverage = client.call(&Call::get("/history/coverage")).await?.body;
+        if coverage["has_lost_segment"] != true {
+            return Ok(());
+        }
+        let what = format!(
+            "{} of the batch may be in a segment of the archive that no reachable node has",
+            counted(list.missing, "job")
+        );
+        Err(Failure::new(Kind::Refused, what)
+            .hint("ask the operator to repair it. If it is lost for good, use a new --tag"))
     }
 
     /// The revision of the caller's list, or 0. `None` if the cluster keeps no lists.
@@ -122,6 +137,7 @@ impl Batch {
 
     /// Makes all the checks below.
     pub async fn whole(self, client: &Client) -> Result<Self, Failure> {
+        self.lists.ensure_no_lost_segment(client).await?;
         self.ensure_current()?;
         self.ensure_complete()?;
         self.warn(client).await;

@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use ciro_domain::Digest;
 
@@ -77,18 +78,18 @@ impl Keys {
     /// Takes the keys that an earlier run has given to these files. `named` are the paths on the command line.
     pub async fn follow_earlier(
         &mut self,
-        (sources, labels): (&[Source], &[Option<String>]),
+        sources: &[Source],
         named: &[PathBuf],
         client: &Client,
     ) -> Result<(), Failure> {
-        let are_files = sources.iter().all(|source| matches!(source, Source::File(_)));
-        if !are_files || (sources.len() < 2 && !named.iter().any(|path| path.is_dir())) {
+        let have_names = sources.iter().all(|source| matches!(source, Source::File(_) | Source::OutputOf { .. }));
+        if !have_names || (sources.len() < 2 && !named.iter().any(|path| path.is_dir())) {
             return Ok(());
         }
         let spelling = self.earlier_spelling(sources, client).await?;
         self.spelling = spelling.unwrap_or(Spelling::AsGiven);
         self.plain = match job_with(&self.plain_key(), client).await? {
-            Some(id) => position_of(&id, labels, client).await?.or(self.plain.filter(|_| spelling.is_none())),
+            Some(id) => position_of(&id, sources, client).await?.or(self.plain.filter(|_| spelling.is_none())),
             None => self.plain.filter(|_| spelling.is_none()),
         };
         Ok(())
@@ -96,8 +97,7 @@ impl Keys {
 
     /// Asks for the oldest file, which an earlier run has most likely had too, and for the first one.
     async fn earlier_spelling(&self, sources: &[Source], client: &Client) -> Result<Option<Spelling>, Failure> {
-        let changed = |source: &&Source| std::fs::metadata(source.name()).and_then(|it| it.modified()).ok();
-        for source in sources.iter().min_by_key(changed).into_iter().chain(sources.first()) {
+        for source in sources.iter().min_by_key(|source| changed_at(source)).into_iter().chain(sources.first()) {
             for spelling in Spelling::ALL {
                 if job_with(&self.derived(1, &spelling.of(&source.name())), client).await?.is_some() {
                     return Ok(Some(spelling));
@@ -117,10 +117,19 @@ async fn job_with(key: &str, client: &Client) -> Result<Option<String>, Failure>
     }
 }
 
-/// The input that has this job's name.
-async fn position_of(id: &str, labels: &[Option<String>], client: &Client) -> Result<Option<usize>, Failure> {
+/// The input with this job's parent, or else with its name. Of several files with that name, the oldest counts.
+async fn position_of(id: &str, sources: &[Source], client: &Client) -> Result<Option<usize>, Failure> {
     let job = client.call(&fresh(&job_path(id))).await?.body;
-    Ok(labels.iter().position(|label| label.is_some() && label.as_deref() == job["name"].as_str()))
+    let is_its_input = |(_, source): &(usize, &Source)| match source {
+        Source::OutputOf { id, .. } => job["input_of"] == **id,
+        _ => job["name"].as_str().is_some_and(|name| Path::new(&source.name()).ends_with(name)),
+    };
+    let found = sources.iter().enumerate().filter(is_its_input).min_by_key(|(_, source)| changed_at(source));
+    Ok(found.map(|(position, _)| position))
+}
+
+fn changed_at(source: &Source) -> Option<SystemTime> {
+    std::fs::metadata(source.name()).and_then(|about| about.modified()).ok()
 }
 
 #[cfg(test)]

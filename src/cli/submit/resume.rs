@@ -2,12 +2,17 @@
 //!
 //! The node says what the earlier job's submission was. Only for nodes before 0.4.0 is it put together here.
 
+use std::time::Duration;
+
+use ciro_base::clock;
+use ciro_submission::json_format;
 use serde_json::{Map, Value, json};
 
 use super::INPUT_FIELDS;
 use crate::connection::client::{Client, fresh, job_path};
 use crate::error::Failure;
-use crate::jobs::saved;
+use crate::jobs::{saved, wait};
+use crate::terminal::output::say;
 
 /// The fields that a node before 0.4.0 shows in a job as a submission has them. New options do not belong here.
 const SHOWN_AS_SUBMITTED: [&str; 16] = [
@@ -28,6 +33,9 @@ const SHOWN_AS_SUBMITTED: [&str; 16] = [
     "weights",
     "input_of",
 ];
+
+/// The usual time from a cancel until the last checkpoint is stored. A large one takes longer, and is warned of.
+const LAST_SAVE: Duration = Duration::from_secs(12);
 
 const REPEAT_COMMAND: &str = "repeat its whole command, and add --resume-from";
 
@@ -51,10 +59,33 @@ impl Args {
     pub async fn earlier(&self, client: &Client, inherits: bool) -> Result<Option<Earlier>, Failure> {
         let Some(name) = &self.resume_from else { return Ok(None) };
         let id = crate::connection::names::job(client, name).await?;
+        await_last_checkpoint(client, &id).await?;
         let job = saved::job_with_checkpoint(client, &id).await?;
         let submission = if inherits { submission_of(client, &id, &job).await? } else { Map::new() };
         Ok(Some(Earlier { job, submission }))
     }
+}
+
+/// The worker of a cancelled job saves before and after it stops the program.
+async fn await_last_checkpoint(client: &Client, id: &str) -> Result<(), Failure> {
+    let job = client.call(&fresh(&job_path(id))).await?.body;
+    let saves = job["save_every_secs"].is_u64() && job["attempt"] != 0;
+    if saves && !wait::is_final(&job) {
+        say(&format!("warning: job {id} has not ended, so it goes on beside the new one, and both are paid"));
+    }
+    let end = job["finished_at"].as_str().and_then(json_format::parse_time);
+    let Some(end) = end.filter(|_| saves && job["state"] == "cancelled") else { return Ok(()) };
+    let usual = Duration::from_secs(job["save_grace_secs"].as_u64().unwrap_or(0)) + LAST_SAVE;
+    let left = usual.saturating_sub(Duration::from_millis(clock::now().since(end)));
+    if !left.is_zero() {
+        say(&format!("waiting {} s for the last checkpoint of the cancelled job", left.as_secs() + 1));
+        tokio::time::sleep(left).await;
+    }
+    let saved = client.call(&fresh(&job_path(id))).await?.body["saved"]["saved_at"].take();
+    if let Some(at) = saved.as_str().filter(|at| json_format::parse_time(at).is_some_and(|at| at < end)) {
+        say(&format!("warning: the checkpoint is from {at}, before the cancel. A later one may still be on its way"));
+    }
+    Ok(())
 }
 
 pub struct Earlier {

@@ -42,7 +42,7 @@ pub(super) async fn submit(
     let work = async {
         let (mut keys, labels) = (Keys::new(log.key(), sources.len().max(1)), labels::of(&sources, &args.named()));
         if args.idempotency_key.is_some() {
-            keys.follow_earlier((&sources, &labels), &args.named(), client).await?;
+            keys.follow_earlier(&sources, &args.named(), client).await?;
         }
         for attachment in &attachments {
             attachment.upload(client, true).await?;

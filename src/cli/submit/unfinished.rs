@@ -1,4 +1,4 @@
-//! Keeps the idempotency key of the last interrupted submission, so that the same command continues it.
+//! Keeps the idempotency key of each interrupted submission, so that the same command continues it.
 //!
 //! The next repetition takes the key away, and only within an hour. So a script that submits the same job again and
 //! again gets a new one each time.
@@ -16,17 +16,16 @@ use serde_json::{Map, Value};
 use super::files::Source;
 use crate::connection::login_file::user_file;
 
-/// The file, below the user's directory for the state of programs.
-const FILE: &str = "ciro-coordinator/interrupted";
+/// Below the user's directory for the state of programs. It has a file for each command.
+const DIRECTORY: &str = "ciro-coordinator/interrupted-commands";
 
 /// How long the key is kept, in milliseconds.
 const LASTS_MS: u64 = 3_600_000;
 
 /// The known part of a submission, in case it is interrupted.
 pub(crate) struct Unfinished {
+    /// Its name is a digest of the command, its directory and its files.
     path: PathBuf,
-    /// Digest of the command, its directory and its files.
-    command: String,
 }
 
 impl Unfinished {
@@ -37,28 +36,34 @@ impl Unfinished {
         let nodes = std::env::var_os("CIRO_NODE").unwrap_or_default();
         let directory = std::env::current_dir().ok()?.into_os_string();
         let words = std::env::args_os().skip(1).chain([nodes, directory]).chain(fields);
-        let path = user_file(("XDG_STATE_HOME", ".local/state"), FILE, |name| std::env::var_os(name))?;
-        Some(Self { path, command: digest(words, sources) })
+        let all = user_file(("XDG_STATE_HOME", ".local/state"), DIRECTORY, |name| std::env::var_os(name))?;
+        Some(Self { path: all.join(digest(words, sources)) })
     }
 
-    /// The key of this command, if it was the last to be interrupted. Only one process gets it.
+    /// The key of this command, if it was interrupted. Only one process gets it.
     pub fn take(&self, now: Timestamp) -> Option<String> {
         let text = fs::read_to_string(&self.path).ok()?;
-        let mut words = text.split_whitespace();
-        let (command, at, key) = (words.next()?, words.next()?.parse().ok()?, words.next()?);
-        if command != self.command || now.since(Timestamp(at)) > LASTS_MS {
-            return None;
-        }
+        let key = current_key(&text, now)?;
         fs::remove_file(&self.path).ok()?;
         Some(key.to_owned())
     }
 
     /// Keeps the key. If that fails, the error after the interruption still names it.
     pub fn keep(&self, key: &str, now: Timestamp) {
-        let text = format!("{} {} {key}\n", self.command, now.0);
+        for entry in files::parent(&self.path).read_dir().into_iter().flatten().flatten() {
+            if fs::read_to_string(entry.path()).is_ok_and(|text| current_key(&text, now).is_none()) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+        let text = format!("{} {key}\n", now.0);
         let made = files::make_directory(files::parent(&self.path));
         let _ = made.and_then(|()| files::replace(&self.path, text.as_bytes()));
     }
+}
+
+fn current_key(text: &str, now: Timestamp) -> Option<&str> {
+    let (at, key) = text.trim().split_once(' ')?;
+    (now.since(Timestamp(at.parse().ok()?)) <= LASTS_MS).then_some(key)
 }
 
 /// A digest that changes with each word, and with each file that the words or the sources name.
@@ -95,12 +100,12 @@ mod tests {
         let input = dir.path().join("input");
         fs::write(&input, "one").unwrap();
         let command = |word: &str| Unfinished {
-            path: dir.path().join("state/interrupted"),
-            command: digest([word.into()].into_iter(), &[Source::File(input.clone())]),
+            path: dir.path().join("state").join(digest([word.into()].into_iter(), &[Source::File(input.clone())])),
         };
         let now = Timestamp(5_000);
         command("a").keep("key", now);
         assert_eq!(command("b").take(now), None);
+        command("b").keep("other", now);
         assert_eq!(command("a").take(now.after_ms(LASTS_MS + 1)), None);
         assert_eq!(command("a").take(now).as_deref(), Some("key"));
         assert_eq!(command("a").take(now), None);

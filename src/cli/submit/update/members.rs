@@ -30,7 +30,9 @@ pub(super) struct Members<'a> {
 impl<'a> Members<'a> {
     /// The revision is read first, so the jobs include all that the update before has submitted.
     pub async fn read(client: &'a Client, tag: &'a str, fields: Fields) -> Result<Self, Failure> {
-        let revision = Lists::of(client, tag).await?.revision();
+        let lists = Lists::of(client, tag).await?;
+        lists.ensure_no_lost_segment(client).await?;
+        let revision = lists.revision();
         let own = client.call(&Call::get("/access/me")).await?.body["client"].take();
         let members = Self { client, tag, own, revision, jobs: vec![] };
         if revision.is_none() {
