@@ -24,7 +24,7 @@ WORKERS = 6
 
 
 class Network:
-    """Worker N has the job types `change_N`, whose output is nearly its input, and `size_N`."""
+    """Worker N has the job types `change_N`, whose output is nearly its input, `size_N` and `list_N`."""
 
     def __init__(self, programs: Path, directory: Path, on: list[Machine]) -> None:
         self.programs, self.directory = programs, directory
@@ -63,7 +63,7 @@ class Network:
             self.launch(node, "ciro-coordinator", "start", "--config", config, **settings)
         for number, worker in enumerate(self.workers):
             config = self.directory / f"worker-{number}.toml"
-            commands = {"change": ["tail", "-c", "+2"], "size": ["wc", "-c"]}
+            commands = {"change": ["tail", "-c", "+2"], "size": ["wc", "-c"], "list": ["ls", "{files}"]}
             config.write_text("".join(f"[jobs.{name}_{number}]\ncommand = {line}\n" for name, line in commands.items()))
             flags = ["--network", "ciro-test", "--config", config, "--data-dir", self.directory / worker.address]
             self.launch(worker, "ciro-worker", *flags, *(f"--coordinator={member}" for member in members))
@@ -135,7 +135,7 @@ def there_and_back(network: Network) -> Figures:
 def shared_again(network: Network) -> Figures:
     model = network.new_file(1 << 30, "model")
     time.sleep(62)
-    submit = ["job", "submit", "--type", "size_0", "--share", f"model={model}", "--payload", "x", "--wait"]
+    submit = ["job", "submit", "--type", "list_0", "--share", f"model={model}", "--payload", "x", "--wait"]
     network.ask(*submit)
     network.wait_for_copies()
     with subprocess.Popen(network.command(*submit), env=network.env, stdout=subprocess.DEVNULL) as process:
