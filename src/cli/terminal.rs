@@ -1,4 +1,4 @@
-//! What people type, and how answers are shown to them and to programs.
+//! Typed values, and the display of answers for people and for programs.
 
 pub(crate) mod flags;
 pub(crate) mod output;

@@ -1,4 +1,4 @@
-//! What the machine's owner sees and decides.
+//! The status that the machine's owner sees, and the owner's orders.
 
 pub(crate) mod activity;
 pub mod control;

@@ -1,4 +1,4 @@
-//! What [`crate::executor`] needs to start a job's program, and to understand its end.
+//! The parts with which [`crate::executor`] starts a job's program, and understands its end.
 
 pub(crate) mod exec_error;
 pub mod init;

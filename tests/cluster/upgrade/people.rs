@@ -1,4 +1,4 @@
-//! What people have from version 0.5.0 on, and keep through an upgrade: a login, an unused invitation, an updated batch,
+//! People keep these things of version 0.5.0 through an upgrade: a login, an unused invitation, an updated batch,
 //! a keyed map, and a kept process. No finished work runs again.
 
 use std::fs;
