@@ -92,7 +92,7 @@ step_scripts() {
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
   shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh scripts/*/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/* \
-    src/cli/shell/runner.sh scripts/test/linting-rustc tests/gpu/{nvidia-smi,systemctl}
+    src/cli/shell/*.sh scripts/test/linting-rustc tests/gpu/{nvidia-smi,systemctl}
 }
 
 only_last_steps_are_skipped_when_late() {

@@ -127,7 +127,7 @@ async fn prepare(options: &Options, line: &Line, umask: u32, client: &Client) ->
         of_job: variables_of(&spec),
         make: make::Make::parent(),
         input: Input::of_process(options.stdin).await?,
-        terms: Terms { is_trusted, drops_others: options.drop_others, umask },
+        terms: Terms { is_trusted, is_compared: is_compared(&spec), drops_others: options.drop_others, umask },
     };
     let mut request = Request::new(line, options, &around)?;
     let mut script = Script { text: std::mem::take(&mut request.script), file: None };
@@ -135,6 +135,11 @@ async fn prepare(options: &Options, line: &Line, umask: u32, client: &Client) ->
         script.file = Some((request::ARCHIVE, Content::of(archive).await.map_err(upload::no_temporary)?));
     }
     Ok((request, submit::prepare_script(&options.job, spec, script, client).await?))
+}
+
+fn is_compared(spec: &Map<String, Value>) -> bool {
+    let is_checked = spec.get("check").is_some_and(|check| !check.is_null() && *check != false);
+    is_checked || spec.get("redundancy").and_then(Value::as_u64).is_some_and(|runs| runs > 1)
 }
 
 fn variables_of(spec: &Map<String, Value>) -> Vec<String> {

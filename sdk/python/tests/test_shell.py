@@ -58,6 +58,13 @@ def test_a_line_has_the_effects_that_it_has_here(env, line):
     assert state("remote") == state("local")
 
 
+@pytest.mark.parametrize("options", ["--redundancy 2", "--check"])
+def test_honest_workers_agree_on_the_result_of_a_line(devnet, options):
+    write(".", FILES)
+    done = run(environment(devnet, options), "ciro-sh", "-c", "sort 'a b.txt' >sorted; cat 数据/*.txt")
+    assert (done.returncode, done.stdout, Path("sorted").read_text()) == (0, "other\n", "1\n2\n3\n"), done.stderr
+
+
 def test_links_modes_and_the_order_of_times_survive_the_tools_of_the_worker(env):
     write(".", {"d/old": "1", "d/new": "2", "moved": "3"})
     for name, nanoseconds in [("d/old", 5_100_000_000), ("d/new", 5_200_000_000)]:

@@ -59,7 +59,7 @@ fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), 
     let mut changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
     rights.check_appended(&changes)?;
     deletions::check(&changes, &request.names, request.reading.may_copy, view)?;
-    if request.terms.is_trusted {
+    if request.terms.is_trusted && !request.terms.is_compared {
         changes::note_renames(&mut changes, listings);
     }
     let removed = deletions::removed_by_name(&request.names, view);

@@ -25,6 +25,7 @@ use crate::terminal::output::say;
 use crate::uploads::upload;
 
 const RUNNER: &str = include_str!("runner.sh");
+const COMPARABLE: &str = include_str!("comparable.sh");
 
 /// After so many pauses, the user is told of a lock.
 const QUIET_TRIES: u32 = 2_000;
@@ -135,5 +136,6 @@ fn script(command: &str, passed: &Environment, around: &Surroundings<'_>) -> Res
     let mode = around.here.metadata().map_err(|error| cannot("read", around.here, &error))?.mode() & 0o777;
     let exports: String = passed.iter().map(|(name, value)| format!("export {name}={}; ", quoted(value))).collect();
     let line = format!("line() {{ umask {:03o}; {exports}{command}; }}", around.terms.umask);
-    Ok(format!("{line}\nmode={mode:03o} phrases={}\n{RUNNER}", quoted(&PHRASES.join("\n"))))
+    let comparable = if around.terms.is_compared { COMPARABLE } else { "comparable() { :; }" };
+    Ok(format!("{line}\nmode={mode:03o} phrases={}\n{comparable}\n{RUNNER}", quoted(&PHRASES.join("\n"))))
 }

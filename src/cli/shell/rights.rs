@@ -27,6 +27,8 @@ const RUN_EXTENSIONS: [&str; 10] = ["mk", "mak", "make", "smk", "py", "pyc", "py
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Terms {
     pub is_trusted: bool,
+    /// The cluster compares runs, so the result has no inodes, and labels in place of times.
+    pub is_compared: bool,
     /// A change that is not named is dropped, and does not fail the line.
     pub drops_others: bool,
     pub umask: u32,

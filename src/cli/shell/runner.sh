@@ -1,5 +1,6 @@
 # shellcheck shell=sh disable=SC2154
-# Runs on the worker, after the definitions of `line`, `mode` and `phrases`. $1 may have files.tar, and $2 gets the result:
+# Runs on the worker, after the definitions of `line`, `mode`, `phrases` and `comparable`. $1 may have files.tar, and $2
+# gets the result:
 #
 #   status, stdout   of the line
 #   read             exists if the line has read its standard input
@@ -10,7 +11,7 @@
 #
 # The empty files .started and .ended show when the line ran, by the worker's clock.
 
-list() { find . -exec stat -c '%f %h %Y %u:%g %i %y|%n' {} +; }
+list() { TZ=UTC0 find . -exec stat -c '%f %h %Y %u:%g %i %y|%n' {} +; }
 digests() { find . -type f -exec sha256sum {} +; }
 
 unpack() {
@@ -43,9 +44,9 @@ note_missing() {
   [ ! -s "$work/errors" ] || grep -aiF -e "$phrases" "$work/errors" | head -c 1000000 >"$result/missing"
 }
 
-# shellcheck disable=SC2016
 note_links() {
-  find . ! -type f ! -type d -exec sh -c 'for it; do printf "%s\0%s\0" "$it" "$(readlink "$it")"; done; rm -f "$@"' sh {} + >"$result/links"
+  find . ! -type f ! -type d | sort | while IFS= read -r it; do printf '%s\0%s\0' "$it" "$(readlink "$it")"; done >"$result/links"
+  find . ! -type f ! -type d -exec rm -f {} +
 }
 
 drop_unchanged() {
@@ -81,7 +82,7 @@ run() {
   : >.ended && note_missing
   # Each program that starts here delays the line, so one without files is spared the rest.
   if [ ! -e "$work/files.tar" ] && is_empty; then : >"$result/empty"; else collect; fi
-  exit 0
+  comparable
 }
 
 work=$1 result=$2

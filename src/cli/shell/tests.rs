@@ -1,5 +1,6 @@
 //! Lines without a cluster: the real runner runs in a temporary directory, or a test forges its result.
 
+mod compared;
 mod lines;
 mod stranger;
 
@@ -54,6 +55,7 @@ impl Project {
     fn request(&self, options: &str, line: &str) -> Result<Request, Failure> {
         let terms = Terms {
             is_trusted: options.contains("--trusted"),
+            is_compared: options.contains("--check"),
             drops_others: options.contains("--drop-others"),
             umask: 0o022,
         };
@@ -77,6 +79,10 @@ impl Project {
     }
 }
 
+fn without_times(state: State) -> State {
+    state.into_iter().map(|(name, (bytes, mode, _))| (name, (bytes, mode, 0))).collect()
+}
+
 fn note(top: &Path, below: &Path, state: &mut State) {
     for entry in top.join(below).read_dir().unwrap().map(Result::unwrap) {
         let (name, about) = (below.join(entry.file_name()), entry.metadata().unwrap());
@@ -96,6 +102,11 @@ fn note(top: &Path, below: &Path, state: &mut State) {
 
 /// Returns a directory with the `result`.
 fn run_honestly(request: &Request) -> TempDir {
+    run_after("", request)
+}
+
+/// `settings` are commands that make this worker differ from others.
+fn run_after(settings: &str, request: &Request) -> TempDir {
     let worker = tempfile::tempdir().unwrap();
     let [files, result] = ["files", "result"].map(|name| worker.path().join(name));
     fs::create_dir(&files).and_then(|()| fs::create_dir(&result)).unwrap();
@@ -103,7 +114,8 @@ fn run_honestly(request: &Request) -> TempDir {
         archive.rewind().unwrap();
         io::copy(&mut archive, &mut File::create(files.join(ARCHIVE)).unwrap()).unwrap();
     }
-    let done = Command::new("sh").args(["-c", &request.script, "sh"]).args([files, result]).output().unwrap();
+    let script = format!("{settings}\n{}", request.script);
+    let done = Command::new("sh").args(["-c", &script, "sh"]).args([files, result]).output().unwrap();
     assert!(done.status.success(), "{done:?}");
     worker
 }

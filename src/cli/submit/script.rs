@@ -35,11 +35,6 @@ pub fn script_spec(args: &JobArgs, job_type: &str) -> Result<Map<String, Value>,
         base.entry("type").or_insert_with(|| job_type.into());
     }
     let mut spec = args.with_flags(base)?;
-    let is_checked = spec.get("check").is_some_and(|check| !check.is_null() && *check != false);
-    if is_checked || spec.get("redundancy").and_then(Value::as_u64).is_some_and(|runs| runs > 1) {
-        let why = "the result of a line has times and inodes, so two honest runs differ, and cannot be compared";
-        return Err(Failure::usage(why).hint("use --trusted in place of --check and --redundancy"));
-    }
     if spec.contains_key("image") {
         spec.insert("args".to_owned(), json!(["sh", "-s", "--", "/work", "/work/outputs"]));
         spec.insert("outputs".to_owned(), true.into());

@@ -6,13 +6,9 @@ use std::path::Path;
 use super::super::invocation;
 use super::super::make::{Flags, without_prefixes};
 use super::super::view::TREE;
-use super::{Project, State, run_honestly, take};
+use super::{Project, run_honestly, take, without_times};
 
 const ALL: &str = "--trusted --in . --out .";
-
-fn without_times(state: State) -> State {
-    state.into_iter().map(|(name, (bytes, mode, _))| (name, (bytes, mode, 0))).collect()
-}
 
 #[track_caller]
 fn assert_as_here(setup: &str, options: &str, line: &str) {
