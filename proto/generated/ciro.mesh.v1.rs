@@ -37,6 +37,9 @@ pub struct Announcement {
     /// Not 0: many more jobs are queued, so a worker may let this much work wait for each of its slots.
     #[prost(uint32, tag = "13")]
     pub backlog_ms: u32,
+    /// in which the bids count; absent if the cluster has none, or has a token
+    #[prost(message, optional, tag = "14")]
+    pub unit: ::core::option::Option<Unit>,
 }
 /// Two processes use the key of one worker: a copy of its data directory runs. They are told apart by started_ms of
 /// their heartbeats.
@@ -375,6 +378,9 @@ pub struct Standing {
     /// of the one in the inquiry; absent if the node does not know it
     #[prost(message, optional, tag = "17")]
     pub invitation: ::core::option::Option<InvitationState>,
+    /// the last one that the worker has named; also in a short answer
+    #[prost(string, tag = "18")]
+    pub payout_address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InvitationState {

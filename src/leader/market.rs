@@ -280,8 +280,11 @@ impl Market {
 
     /// Announces the round, and removes the jobs that do not fit into the message.
     fn announce(&self, round: &mut Round) -> Result<(), ciro_mesh::Error> {
-        let details = self.term.context.client.read(|state| round.details(state));
-        let message = self.auctioneer.announcement(round, details, self.coordinators());
+        let (details, unit) = self.term.context.client.read(|state| {
+            let unit = state.books().unit().filter(|_| state.currency().is_none());
+            (round.details(state), unit.map(wire::unit_to_proto))
+        });
+        let message = proto::Announcement { unit, ..self.auctioneer.announcement(round, details, self.coordinators()) };
         for (audience, message) in tailoring::messages(round, message) {
             self.term.context.mesh.publish_to(Topic::Announcements, audience, wire::encode(&message))?;
         }

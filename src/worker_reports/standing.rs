@@ -81,7 +81,8 @@ fn standing(state: &State, id: WorkerId) -> proto::Standing {
         settles: state.chain().target().is_some(),
         symbol: state.currency().map(|currency| currency.symbol().to_owned()).unwrap_or_default(),
         decimals: state.currency().map_or(0, |currency| currency.decimals()),
-        unit: state.books().unit().map(|it| proto::Unit { symbol: it.symbol().to_owned(), decimals: it.decimals() }),
+        unit: state.books().unit().map(wire::unit_to_proto),
+        payout_address: state.payout_address(id).map(|address| address.to_string()).unwrap_or_default(),
         unsuitable: worker.map(|worker| unsuitable(state, worker)).unwrap_or_default(),
         ..Default::default()
     }

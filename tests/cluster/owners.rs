@@ -91,6 +91,19 @@ async fn a_worker_that_loses_its_bids_learns_the_going_price_and_nothing_of_the_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_owner_who_removes_the_payout_address_learns_that_it_is_still_paid() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let address = format!("0x0{}", "7".repeat(63));
+    cluster.strangers(1, &format!("{}payout_address = '{address}'", config(1, "cat"))).await;
+    run(&mut cluster.as_owner(0, &["stop"]));
+    assert!(cluster.workers[0].process.take().unwrap().wait(secs(30)).await.success());
+    fs::write(&cluster.workers[0].config, config(1, "cat")).unwrap();
+    cluster.launch_worker(0);
+    let status = cluster.until_status(0, "it warns", |it| it["warnings"].to_string().contains("still pays")).await;
+    assert!(status["payout_address"].as_str().unwrap().ends_with(&address[3..]), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pause_outlives_a_restart_and_a_stop_when_idle_finishes_the_job() {
     let mut cluster = Cluster::start(1, 0).await;
     let hold = cluster.file("hold", b"");

@@ -22,7 +22,7 @@ fn said(mut command: Command, code: i32) -> String {
 }
 
 impl Cluster {
-    async fn in_euros(price: u128, line: &str) -> (Self, String) {
+    async fn in_euros(price: impl std::fmt::Display, line: &str) -> (Self, String) {
         let mut cluster = Self::start_with(1, 0, &[WITH_TOKENS]).await;
         cluster.log_in().await;
         cluster.administer(&["balance", "unit", "EUR", "--decimals", "2"]);
@@ -108,6 +108,18 @@ async fn a_token_that_ignores_a_balance_is_named_and_a_set_balance_ends_at_its_a
     assert_eq!(cluster.read("/balance?client=ben").await["available"], "100");
     let csv = cluster.expect("balance statement ben --csv", 0, "last balance set\",-7.00");
     assert_eq!(cluster.administer(&["balance", "statement", "ben", "--spreadsheet"]), format!("\u{feff}{csv}"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_job_after_a_change_of_the_unit_is_billed_with_the_new_decimals() {
+    let (cluster, _) = Cluster::in_euros("2 EUR", "cat").await;
+    let token = cluster.create_token(0, "ben", "submit");
+    for (done, (decimals, price)) in [(2, "200"), (4, "20000"), (1, "20")].into_iter().enumerate() {
+        cluster.expect(&format!("balance unit EUR --decimals {decimals} --relabel"), 0, "");
+        cluster.submit_with(&token, price).await;
+        let jobs = cluster.until_jobs("completed", done + 1).await;
+        assert!(jobs.iter().any(|job| job["price"] == price), "{jobs:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -19,7 +19,7 @@ const HONEST: &str = "cat";
 const JUNK: &str = "echo 0000";
 
 /// A worker with 2 slots, whose type `work` runs this line of shell.
-pub fn config(price: u128, line: &str) -> String {
+pub fn config(price: impl std::fmt::Display, line: &str) -> String {
     format!(
         "[jobs.work]\ncommand = ['sh', '-c', '{line}']\nclient_secrets = ['KEY']\n\
          [price]\ndefault = '{price}'\n[worker]\nmax_parallel_jobs = 2\n"

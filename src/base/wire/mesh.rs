@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use ciro_domain::attempt_end::EARLY_MS;
+use ciro_domain::currency::Currency;
 use ciro_domain::feature_level::Rule;
 use ciro_domain::job::Source;
 use ciro_domain::tokens::Tokens;
@@ -51,6 +52,14 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
 
 pub fn token_limits(payment: &proto::Payment) -> Option<Tokens> {
     payment.token_limits.map(|it| Tokens { input: it.input, output: it.output })
+}
+
+pub fn unit_to_proto(unit: &Currency) -> proto::Unit {
+    proto::Unit { symbol: unit.symbol().to_owned(), decimals: unit.decimals() }
+}
+
+pub fn unit_from_proto(unit: &proto::Unit) -> Option<Currency> {
+    Currency::new(&unit.symbol, unit.decimals)
 }
 
 /// The part of an answer that applies to all of its bids.

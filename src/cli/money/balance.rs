@@ -109,7 +109,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
             name_unit(body, &nodes, remote).await?;
             if relabel {
                 output::say(
-                    "warning: a worker bids with the old decimals until it has learned the new ones. If they differ, restart all workers before the next job",
+                    "warning: if the decimals have changed, restart the workers of version 0.5.0, which may still bid with the old ones",
                 );
             }
             Ok(())

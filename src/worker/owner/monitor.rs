@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use ciro_base::clock::{self, Backoff};
 use ciro_base::wire::proto::mesh::v1::Standing;
 use ciro_domain::WorkerId;
+use ciro_domain::chain::Felt;
 use ciro_domain::currency::Currency;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -177,7 +178,11 @@ impl Monitor {
         let mut market = Market::of(&standing);
         self.learn_currency(&mut market);
         let blocking = self.blocking_causes(&answer);
-        let warnings = self.warnings();
+        let mut warnings = self.warnings();
+        let earlier_address = standing.payout_address.parse().ok().filter(|_| self.fixed.payout_address.is_none());
+        warnings.extend(earlier_address.map(|address: Felt| {
+            format!("the cluster still pays {address}, which this worker has named before: set worker.payout_address")
+        }));
         let (prices, hours) = {
             let typed = self.typed.lock();
             (typed.price_list.describe(), typed.hours.clone())
@@ -214,6 +219,7 @@ impl Monitor {
             prices,
             hours,
             warnings,
+            payout_address: self.fixed.payout_address.or(earlier_address),
             disk: self.started_parts.get().map(|(cleaner, _)| cleaner.disk.measured().usage),
             ..self.fixed.clone()
         }
@@ -224,14 +230,24 @@ impl Monitor {
         if market.has_money() && !self.has_money.swap(true, Ordering::Relaxed) {
             self.typed.lock().money_warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         }
-        let told = market.currency.take();
-        if told.is_some() && told != *self.currency.borrow() {
-            self.typed.lock().price_list.unit_warning(told.as_ref()).inspect(|warning| tracing::warn!("{warning}"));
-            self.has_token.store(!market.is_unit, Ordering::Relaxed);
-            self.currency.send_replace(told);
-        }
+        self.replace_currency(market.currency.take(), !market.is_unit);
         market.currency = self.currency.borrow().clone();
         market.is_unit = market.currency.is_some() && !self.has_token.load(Ordering::Relaxed);
+    }
+
+    /// Takes the unit of an announcement, so that no bid has outdated decimals. Returns whether it is new.
+    pub fn learn_unit(&self, unit: Option<Currency>) -> bool {
+        self.replace_currency(unit, false)
+    }
+
+    fn replace_currency(&self, told: Option<Currency>, is_token: bool) -> bool {
+        let is_new = told.is_some() && told != *self.currency.borrow();
+        if is_new {
+            self.typed.lock().price_list.unit_warning(told.as_ref()).inspect(|warning| tracing::warn!("{warning}"));
+            self.has_token.store(is_token, Ordering::Relaxed);
+            self.currency.send_replace(told);
+        }
+        is_new
     }
 
     /// The causes for which the worker can get no job at all.

@@ -204,7 +204,7 @@ impl Earnings {
 impl Market {
     pub(crate) fn of(standing: &Standing) -> Self {
         let token = Currency::new(&standing.symbol, standing.decimals);
-        let unit = standing.unit.as_ref().and_then(|unit| Currency::new(&unit.symbol, unit.decimals));
+        let unit = standing.unit.as_ref().and_then(wire::unit_from_proto);
         Self {
             settles: standing.settles,
             is_unit: token.is_none() && unit.is_some(),

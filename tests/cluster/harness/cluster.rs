@@ -54,7 +54,7 @@ pub struct Node {
 
 pub struct Worker {
     pub dir: PathBuf,
-    config: PathBuf,
+    pub config: PathBuf,
     pub process: Option<Process>,
 }
 
