@@ -42,7 +42,6 @@ pub const OFFERS: u32 = 6;
 
 /// Adds clients that are [bound](super::ledger::Binding) to their balances, [corrections](super::books::repairs) of earnings,
 /// the lists of [batches](super::batches), maps of [calls](super::calls), and the rules from [`Rule::SetTakesBack`] on.
-/// It is not released yet, so its formats may still change.
 pub const PEOPLE: u32 = 7;
 
 /// The newest level that this build knows.

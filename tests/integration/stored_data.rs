@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
-const RELEASES: [&str; 4] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+const RELEASES: [&str; 5] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// So that a few jobs make segments and snapshots.
 const SETTINGS: [(&str, &str); 2] = [("CIRO__JOBS__HOT", "100"), ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "100")];
@@ -94,9 +94,18 @@ fn run_prepaid(node: &Node) -> String {
     let token = cli(node, "--local=data token create --name lab --can submit --prepaid --max-price 50 --expires never");
     fs::write(node.dir().join("lab.token"), token).unwrap();
     cli(node, "--local=data balance credit lab 100");
+    cli(node, "--local=data balance bind lab --max-price 50");
     let id = cli(node, "--token-file lab.token job submit --type copy --payload x --max-price-factor 3");
     cli(node, &format!("job wait {id}"));
     id
+}
+
+/// The cluster keeps a list for a batch that was updated.
+fn update_a_batch(node: &Node) {
+    for text in ["first", "second"] {
+        fs::write(node.dir().join("edited"), text).unwrap();
+        cli(node, "job submit --type copy --tag updated --update --wait edited");
+    }
 }
 
 async fn write_sample(path: &Path) {
@@ -119,13 +128,14 @@ async fn write_sample(path: &Path) {
     cli(&node, "--local=data token create --name shop --can submit --expires never");
     let [metered, checked] = run_on_a_trusted_worker(&node).await;
     let prepaid = run_prepaid(&node);
+    update_a_batch(&node);
     let mut answers = Map::new();
     let results = [&jobs[0], &jobs[399], &parent].map(|id| format!("/jobs/{id}/result"));
     for path in [&jobs[0], &parent, &child, &image, &metered, &checked, &prepaid]
         .map(|id| format!("/jobs/{id}"))
         .into_iter()
         .chain(results)
-        .chain(["/balances".to_owned()])
+        .chain(["/balances", "/batches?tag=updated"].map(str::to_owned))
     {
         let answer = node.get(&path).await;
         assert_eq!(answer.status, 200, "{path}");
