@@ -85,7 +85,7 @@ market_table() {
   row "cost of the chosen assignments above the optimum, random rounds" clearing "$(tenths clearing .results.cost_over_optimum_percent) % (job by job: $(tenths clearing .results.job_by_job_over_optimum_percent) %)"
   row "assigning 512 jobs to 1 000 workers, 64 bids per job, p99" clearing "$(ms clearing .results.clear_512_jobs_1000_workers_64_bids_each_latency.p99_us) ms"
   row "submission to result with 20 dishonest among 100 workers" hostile "$(honest_jobs honest_jobs_among_liars) (without them $(honest_jobs honest_jobs))"
-  row "nodes restarted, and growth of their memory, with the dishonest workers" hostile "$(value hostile .results.nodes_restarted), $(value hostile .results.memory_growth_mib) MiB"
+  row "nodes with the dishonest workers" hostile "$(value hostile .results.nodes_restarted) restarted, and their memory grew by $(value hostile .results.memory_growth_mib) MiB"
 }
 
 sinks_table() {
@@ -134,7 +134,7 @@ relative() {
   printf '%s ± %s times its %s/s' "$(factor "$1" percent)" "$(factor "$1" 'standard_error | ceil')" "$(rate "$1" .results.second_mean)"
 }
 cpu_per_job() { printf '%s µs (%s µs of the whole machine)' "$(value "$1" .results.nodes_cpu_us_per_job)" "$(value "$1" .results.machine_cpu_us_per_job)"; }
-counts_per_job() { value "$1" '.results | [.entries_per_job, .rounds_per_job, .syncs_per_job | tostring] | join(", ")'; }
+counts_per_job() { value "$1" '.results | "\(.entries_per_job) log entries, \(.rounds_per_job) auction rounds, \(.syncs_per_job) disk syncs"'; }
 share() { value idle ".results.$1_percent_of_a_core * 100 | round / 100 | tostring"; }
 end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finish_latency.p50_us)" "$(ms "$1" .results.submit_to_finish_latency.p99_us)"; }
 
@@ -142,8 +142,8 @@ end_to_end() { printf 'p50 %s ms, p99 %s ms' "$(ms "$1" .results.submit_to_finis
 curve() {
   local size prefix=$1 text=''
   shift
-  for size in "$@"; do text+="${text:+, }$(value "${prefix}_$size" .results.nodes_cpu_us_per_job)"; done
-  printf '%s µs' "$text"
+  for size in "$@"; do text+="${text:+, }$(value "${prefix}_$size" .results.nodes_cpu_us_per_job) µs with $size"; done
+  printf '%s' "$text"
 }
 
 peers_table() {
@@ -158,12 +158,12 @@ peers_table() {
   row 'relative to `xargs -P`, in rounds of their own' xargs "$(relative xargs)"
   row 'CPU time of the nodes for a submit' beside_etcd "$(cpu_per_job beside_etcd)"
   row 'CPU time of the nodes for a no-op job' beside_nats "$(cpu_per_job beside_nats)"
-  row 'log entries, auction rounds and disk syncs of all nodes for a no-op job' beside_nats "$(counts_per_job beside_nats)"
-  row 'log entries, auction rounds and disk syncs of all nodes for a job of `sha256sum`' beside_xargs "$(counts_per_job beside_xargs)"
+  row 'work of all nodes for a no-op job' beside_nats "$(counts_per_job beside_nats)"
+  row 'work of all nodes for a job of `sha256sum`' beside_xargs "$(counts_per_job beside_xargs)"
   row 'a lone no-op job, from its submission to its end' lone_job "$(end_to_end lone_job)"
   row 'lone no-op jobs from 4 clients, while jobs of 10 s hold a third of the slots' mix "$(end_to_end mix)"
   row 'slots busy with jobs of 20 ms' short "$(value short .results.slots_busy_percent) %"
   row 'slots busy with jobs of 1 s, on a worker at 300 ms' far "$(value far .results.percent) %"
-  row 'part of a core that is used without load: leader, follower, worker' idle "$(share leader), $(share follower), $(share worker) %"
-  row "nodes' CPU time for a job at full speed: 20000, 60000, $WAITING jobs submitted at once" "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
+  row 'part of a core that is used without load' idle "leader $(share leader) %, follower $(share follower) %, worker $(share worker) %"
+  row "nodes' CPU time for a job at full speed, by the number of jobs submitted at once" "queue_$WAITING" "$(curve queue 20000 60000 "$WAITING")"
 }
