@@ -78,6 +78,17 @@ def test_prints_appear_while_it_runs_and_a_checkpoint_continues_it(function, cap
     assert train.with_options(resume_from=call.job).remote() == "continued"
 
 
+def test_a_repeat_names_the_checkpoint_that_it_does_not_use(function, caplog):
+    @function(save_every=1)
+    def train(_):
+        Path("outputs/epoch").write_text("1")
+        raise OSError("disk full")
+
+    calls = train.map([1])
+    calls.repeat_failed(return_exceptions=True)
+    assert f"resume_from=client.job({calls.jobs[0].id!r})" in caplog.text
+
+
 def test_an_exception_has_its_traceback_and_its_place_and_is_not_retried(function):
     @function(retry={"max_attempts": 1})
     def divide(x, price=6):

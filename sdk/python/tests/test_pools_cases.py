@@ -472,6 +472,39 @@ def test_every_way_to_append_keeps_the_local_file(ciro, way):
     assert [it.read_text() for it in sorted(Path("out").iterdir())] == ["old", *parts]
 
 
+@pytest.mark.parametrize("way", ["program", "tar", "touch", "write", "rename"])
+def test_a_local_file_is_lost_only_to_one_that_was_written_from_its_beginning(ciro, caplog, way):
+    def write():
+        if way == "program":
+            subprocess.run([sys.executable, "-c", "open('out/log', 'a').write('new')"], check=True)
+        elif way == "tar":
+            __import__("tarfile").open("out/log", "a").close()
+        elif way == "rename":
+            os.replace(tempfile.mkstemp(dir="out")[1], "out/log")
+        else:
+            Path("out/log").touch()
+        if way == "write":
+            Path("out/log").write_text("new")
+
+    Path("out").mkdir()
+    Path("out/log").write_text("old")
+    ciro.function(writes=["out"])(write).remote()
+    old = [it.parts[0] for it in Path().rglob("log") if it.read_bytes() == b"old"]
+    assert old == {"program": [".ciro-replaced"], "tar": [".ciro-replaced"], "touch": ["out"]}.get(way, [])
+    assert bool(old) == ("append" in caplog.text)
+
+
+def test_a_shared_directory_cannot_be_written_and_a_search_that_misses_it_is_named(ciro, caplog):
+    Path("data").mkdir()
+    Path("data/a.csv").write_text("5")
+    shared = ciro.function(shared={"data": Path("data")})
+    with pytest.raises(ValueError, match="data is shared, so it is read-only"):
+        shared(print).with_options(writes=["data/out"])
+    assert shared(lambda: len(list(Path("data").rglob("*.csv")))).remote() == 1 and "recursive" not in caplog.text
+    assert shared(lambda: [it for _, _, names in os.walk(".") for it in names if it == "a.csv"]).remote() == []
+    assert "has not entered the shared directory data" in caplog.text
+
+
 def test_a_sent_file_that_a_job_has_not_changed_does_not_come_back(ciro):
     write = ciro.function(files={".": Path()}, writes=["out"])(lambda name, text: Path("out", name).write_text(text))
     for text in ["old", "new"]:

@@ -81,6 +81,14 @@ def interrupt(submit):
     return raised.value.accepted
 
 
+def test_the_repeat_of_removed_calls_gives_no_results_for_other_items(ciro, work, key):
+    for job in work.map([1, 2], key=key).jobs:
+        remove(ciro, job)
+    assert work.repeat_failed([1, 2], key=key) == work.repeat_failed([1, 2], key=key) == [10, 20]
+    with pytest.raises(CiroError, match="an earlier repeat of this map differs"):
+        work.repeat_failed([2, 1], key=key)
+
+
 def test_removed_calls_are_errors_at_their_positions_and_only_they_and_the_failed_ones_run_again(ciro, work, key):
     for name in ("hold-2", "fail-3"):
         Path(name).touch()

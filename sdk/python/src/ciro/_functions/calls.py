@@ -20,7 +20,7 @@ from .._tasks import in_order
 from .._transport import log
 from . import counts, repeats
 from .on_worker._ciro import failure_log
-from .options import FunctionOptions, is_compared
+from .options import FunctionOptions, is_compared, saves
 from .outcomes import has_failed, outcomes_of
 from .results.advice import advice_on
 from .results.origin import Origin
@@ -102,6 +102,16 @@ def code_to_fetch(wanted: str, options: FunctionOptions) -> str:
     return f"list(client.calls({', '.join([wanted, *needed])}))"
 
 
+@dataclasses.dataclass
+class Repeater(Generic[R]):
+    """What only the function can do for the repeats of its map."""
+
+    # Makes new jobs for the calls at some positions, with a key.
+    submit: "Callable[[Sequence[int], str], Awaitable[AsyncCalls[R]]]"
+    # Raises an error if an earlier repeat had other items at its positions.
+    compare: Callable[[repeats.Repeat], Awaitable[None]]
+
+
 class AsyncCalls(Generic[R]):
     """The calls of a `map`. They continue without this object, and `key` finds them again."""
 
@@ -113,10 +123,10 @@ class AsyncCalls(Generic[R]):
         per_job: list[int],
         options: FunctionOptions,
         origin: Origin | None,
-        submit: "Callable[[Sequence[int], str], Awaitable[AsyncCalls[R]]] | None" = None,
+        repeater: "Repeater[R] | None" = None,
     ) -> None:
-        """`per_job` counts each job's calls. `submit` makes new jobs for the calls at some positions, with a key."""
-        self._submit = submit
+        """`per_job` counts each job's calls."""
+        self._repeater = repeater
         self.jobs, self.key, self._origin, self._reasons = jobs, key, origin, set[str]()
         self._parameters, self._per_job, self._options = parameters, per_job, options
         self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
@@ -160,7 +170,7 @@ class AsyncCalls(Generic[R]):
         It uses the results of earlier repeats, also those of another process with the same `key`.
         A call whose job retention has removed runs again. One whose result this client cannot read does not.
         """
-        if not self._submit:
+        if not self._repeater:
             hint = f"The function's repeat_failed(items, key={self.key!r}) runs the failed ones again."
             raise CiroError("no_function", "these calls were fetched without their function", hint)
         with waiting(self._notice):
@@ -168,10 +178,18 @@ class AsyncCalls(Generic[R]):
             newest = {place: outcome for place, outcome in enumerate(outcomes) if has_failed(outcome)}
             if key := await self._add_repeats(newest):
                 failed = [place for place, outcome in newest.items() if has_failed(outcome)]
+                await self._warn_of_checkpoints([newest[place] for place in failed])
                 self._note_repeat(key, [])
-                await self._take(await self._submit(failed, key), failed, newest)
+                await self._take(await self._repeater.submit(failed, key), failed, newest)
         outcomes = [newest.get(place, outcome) for place, outcome in enumerate(outcomes)]
         return list(Group(self.jobs[0], 0, outcomes, None).values(return_exceptions)) if outcomes else []
+
+    async def _warn_of_checkpoints(self, failures: list[RemoteError | JobFailed]) -> None:
+        for job_id in [it.job_id for it in failures if saves(self._options) and not _is_removed(it)]:
+            with contextlib.suppress(ApiError):
+                if (await self.jobs[0]._transport.call("GET", f"/jobs/{job_id}")).get("saved"):
+                    advice = f"with_options(resume_from=client.job({job_id!r})) continues from it"
+                    log.warning("job %s has a checkpoint, but its repeat starts from the beginning: %s", job_id, advice)
 
     async def _add_repeats(self, newest: dict[int, Any]) -> str | None:
         """Updates the outcomes of failed calls from the repeats that exist. Returns the next one's key, if any fail."""
@@ -183,6 +201,9 @@ class AsyncCalls(Generic[R]):
             key = repeat.jobs.key
             if not repeat.jobs.ids:
                 return key
+            # The items of removed jobs were not compared, so this repeat may have had others.
+            if self._repeater and any(_is_removed(newest.get(place)) for place in repeat.positions):
+                await self._repeater.compare(repeat)
             if repeat.positions:
                 self._note_repeat(key, repeat.jobs.ids)
                 await self._take(await self._calls_of(repeat), repeat.positions, newest)

@@ -13,7 +13,7 @@ from .._interrupts import waiting
 from .._jobs import AsyncJobs
 from .._keyed import MapSize
 from . import repeats
-from .calls import AsyncCall, AsyncCalls
+from .calls import AsyncCall, AsyncCalls, Repeater
 from .capture.pickling import Pickling
 from .capture.stand_ins import defining_modules
 from .launcher import Launched, Launcher, Work
@@ -99,21 +99,24 @@ class Wrapper(Generic[P, R]):
         template = Work(name, function, pickling.captured, [], options, budget)
         template = template._replace(is_single_call=is_single_call, is_awaited=is_awaited)
 
-        def work_for(places: Sequence[int]) -> Work:
-            size = group_size(len(places), batch, options)
+        def work_for(places: Sequence[int], size: int | None = None) -> Work:
+            size = size or group_size(len(places), batch, options)
             groups = [[frozen[place] for place in places[at : at + size]] for at in range(0, len(places), size)]
             return template._replace(groups=groups)
 
         def calls_of(launched: Launched, places: Sequence[int]) -> AsyncCalls[R]:
             jobs, given = AsyncJobs(launched.jobs, name, progress, launched.key), [parameters[it] for it in places]
             counts = MapSize(len(places), group_size(len(places), batch, options)).counts()
-            again = functools.partial(repeat, launched.key)
+            again = Repeater(functools.partial(repeat, launched.key), compare)
             return AsyncCalls(jobs, launched.key, given, counts, options, launched.origin, again)
 
         async def repeat(first_key: str, places: Sequence[int], key: str) -> AsyncCalls[R]:
             mark = repeats.Mark(len(frozen), group_size(len(places), batch, options), list(places))
             work = work_for(places)._replace(mark=mark, first_key=first_key)
             return calls_of(await self._launcher.launch(work, key), places)
+
+        async def compare(earlier: repeats.Repeat) -> None:
+            await self._launcher.compare_repeat(work_for(earlier.positions, earlier.size), earlier.jobs)
 
         async def start(work: Work, key: str | None) -> AsyncCalls[R]:
             with waiting():

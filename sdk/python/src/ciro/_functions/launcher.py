@@ -137,6 +137,13 @@ class Launcher:
         own = await asyncio.to_thread(own_modules_of, work.captured, work.options)
         return Launched(jobs_of(self._transport, self._ends, found), key, self._origin_of(work, own))
 
+    async def compare_repeat(self, work: Work, found: Keyed) -> None:
+        """A repeat whose submission was interrupted has only its first jobs."""
+        if not await self._has_arguments(work._replace(groups=work.groups[: len(found.ids)]), found):
+            detail = f"an earlier repeat of this map differs in {differences.ARGUMENTS}"
+            advice = differences.advice_on_arguments(found.key, True, has_classes=False)
+            raise CiroError("other_arguments", detail, advice)
+
     async def _has_arguments(self, work: Work, found: Keyed) -> bool:
         kept = found.kept()
         kind = (await self._transport.call("GET", f"/jobs/{kept[-1]}"))["type"] if kept else COMMAND

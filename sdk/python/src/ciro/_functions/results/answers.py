@@ -9,7 +9,6 @@ Invariants
 
 import json
 import tarfile
-from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
@@ -74,21 +73,27 @@ def _for_outcomes(origin: Origin, outcomes: list[Any]) -> Origin:
     return origin._replace(taking=written.Taking.ALL) if is_whole and origin.taking is written.Taking.NEW else origin
 
 
-def _take_files(job_id: str, origin: Origin, /, copies: list[Any], appended: Sequence[str] = (), **others: Any) -> None:
-    """`copies` are those of the directories that the function may write. `appended` are files that it has continued."""
+def _take_files(job_id: str, origin: Origin, /, copies: list[Any], **others: Any) -> None:
+    """`copies` are those of the directories that the function may write."""
     notes.warn(origin, others)
+    openings = written.Openings(set(others.get("appended", ())), set(others.get("unseen", ())))
     writer, writers = written.Writer(job_id, origin.repeat), {} if origin.writers is None else origin.writers
     for copy, directory in zip(copies, origin.writes, strict=True):
         if not isinstance(copy, Path) or not copy.is_dir():
             raise ValueError(f"it has no copy of {directory}")
         try:
-            moved = written.move(copy, directory, appended, origin.taking, writer, writers)
+            moved = written.move(copy, directory, openings, origin.taking, writer, writers)
         except OSError as error:
             detail = f"the files of job {job_id} cannot be written here: {printable(str(error)[:300])}"
             raise VerificationError("not_written", detail, "Fix that, and read the result again.") from None
         for path in moved.kept:
             text = f"{printable(str(path))} is not replaced by the file of a job whose failed calls were repeated"
             origin.warned.once("repaired", f"{text}, and neither are others: delete a file to get that job's version")
+        for path in moved.saved:
+            text = (
+                "a program or library of the function has replaced files that exist here, and may have meant to append"
+            )
+            origin.warned.once("saved", f"{text}. The earlier ones are kept, such as {printable(str(path))}")
         for path in moved.renamed:
             text = f"the function has appended to a file that exists here, and its part is in {printable(str(path))}"
             origin.warned.once("appended", f"{text}: let each call write its own file")

@@ -27,6 +27,9 @@ def warn(origin: Origin, notes: dict[str, Any]) -> None:
         names = ", ".join(printable(name[:200]) for name in left[:5])
         advice = 'return their Path, or name their directory in writes=["…"]'
         origin.warned.once("left", f"the function has written files that stay on the worker, such as {names}: {advice}")
+    for name in (it for it in notes.get("unsearched", [])[:NOTED_MAX] if it in origin.sent_names):
+        text = f"a recursive search of the function has not entered the shared directory {name}, which is a link there"
+        origin.warned.once(f"unsearched {name}", f"{text}: start the search in it, or send it in files=")
     if notes.get("has_downloaded"):
         origin.warned.once("download", f"the function downloads a model again in each new process. {MODELS}")
     for name, digest in itertools.islice(notes.get("variables", {}).items(), NOTED_MAX):

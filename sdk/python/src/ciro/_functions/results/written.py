@@ -1,6 +1,9 @@
 """Moves the directories of `writes=` from a job's result into the client's working directory.
 
-Invariant: a worker writes only below those directories, and not through a link inside them.
+Invariants
+
+* A worker writes only below those directories, and not through a link inside them.
+* A local file is lost only if the job had it, or is known to have written it from its beginning.
 """
 
 import enum
@@ -9,9 +12,12 @@ import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import NamedTuple
+
+# Beside a directory of `writes=`, it has the local files that jobs may have replaced by mistake.
+_REPLACED = ".ciro-replaced"
 
 
 class Taking(enum.Enum):
@@ -36,11 +42,21 @@ class Writer(NamedTuple):
 Writers = dict[Path, Writer]
 
 
+class Openings(NamedTuple):
+    """What the worker has noted of the files, by their paths in its working directory."""
+
+    appended: Collection[str]
+    # Another program, or code in C, has written these. It may have meant to append.
+    unseen: Collection[str]
+
+
 class Moved(NamedTuple):
     # The new names of files that the function has only appended to.
     renamed: list[Path]
     # The files that stay, although the job has another content for them.
     kept: list[Path]
+    # The new names of local files that unseen ones have replaced.
+    saved: list[Path]
 
 
 def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
@@ -50,19 +66,21 @@ def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
     return [path.as_posix() for path in paths]
 
 
-def move(copy: Path, to: Path, appended: Sequence[str], taking: Taking, writer: Writer, writers: Writers) -> Moved:
+def move(copy: Path, to: Path, openings: Openings, taking: Taking, writer: Writer, writers: Writers) -> Moved:
     """`copy` is a temporary directory that the decoder has made.
 
     A file that the function has only appended to replaces no other. It gets a new name.
     """
-    moved = Moved([], [])
+    moved = Moved([], [], [])
     for path, target in [] if taking is Taking.NONE else _files(copy, to):
-        is_part = target.as_posix().endswith(tuple(f"/{name}" for name in appended))
+        is_part = _is_among(target, openings.appended)
         if is_part and (own := _name_of_part(path, target, writer, writers.get(target))) != target:
             moved.renamed.append(target := own)
         elif taking is Taking.NEW and _differs(path, target) and not writer.repairs(writers.get(target)):
             moved.kept.append(target)
             continue
+        elif _is_among(target, openings.unseen) and _differs(path, target):
+            moved.saved.append(_save(target, to, writer))
         # Two jobs may write one file, and nobody must find it half written.
         with tempfile.TemporaryDirectory(prefix=".ciro-", dir=target.parent) as beside:
             Path(shutil.move(path, beside)).replace(target)
@@ -85,6 +103,18 @@ def _files(copy: Path, to: Path) -> Iterator[tuple[Path, Path]]:
             target.mkdir(exist_ok=True)
         else:
             yield path, target
+
+
+def _is_among(target: Path, names: Collection[str]) -> bool:
+    return any("/".join(target.parts[first:]) in names for first in range(1, len(target.parts)))
+
+
+def _save(target: Path, to: Path, writer: Writer) -> Path:
+    (home := to.parent / _REPLACED).mkdir(exist_ok=True)
+    (home / ".gitignore").write_text("*\n")
+    own = Path(tempfile.mkdtemp(prefix=f"{writer.job_id}-", dir=home), target.relative_to(to.parent))
+    own.parent.mkdir(parents=True)
+    return Path(shutil.copy2(target, own))
 
 
 def _name_of_part(path: Path, target: Path, writer: Writer, earlier: Writer | None) -> Path:

@@ -23,7 +23,7 @@ ITEMS_MAX = 100
 PLAIN_MODULES = {"os", "posixpath", "genericpath", "pathlib", "glob", "collections", "_collections_abc", __name__}
 # These look at a path that need not exist.
 NO_QUESTIONS = {"makedirs", "mkdir", "resolve", "realpath"}
-EVENTS = {"open", "os.listdir", "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob"}
+EVENTS = {"open", "os.listdir", "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob", "os.walk"}
 stat = os.stat
 
 
@@ -44,6 +44,8 @@ class Missed:
         # Whether the user's code has asked directly, for each pattern of `glob`.
         self._patterns: dict[str, bool] = {}
         self._questions = 0
+        # The shared directories that a recursive search has not entered, because they are links.
+        self._unsearched: list[str] = []
         self._watch()
 
     def take(self, secrets: list[str]) -> dict[str, object]:
@@ -51,8 +53,9 @@ class Missed:
         patterns = [self._for_client(it) for it, is_direct in self._patterns.items() if not was_made(it, is_direct)]
         paths = sorted({it for it in patterns if not any(secret in it for secret in secrets)})
         variables = {name: digest_of(os.environ.get(name)) for name in sorted(self._variables)}
-        self._variables, self._patterns, self._questions = set(), {}, 0
-        return {**({"paths": paths} if paths else {}), **({"variables": variables} if variables else {})}
+        notes: dict[str, object] = {"paths": paths, "variables": variables, "unsearched": self._unsearched}
+        self._variables, self._patterns, self._questions, self._unsearched = set(), {}, 0, []
+        return {name: it for name, it in notes.items() if it}
 
     def _watch(self) -> None:
         missed = self
@@ -98,12 +101,22 @@ class Missed:
         if event == "open":
             if not args[2] & os.O_CREAT and not os.access(args[0], os.F_OK):
                 self._on_path(escaped(args[0]))
+        elif event == "os.walk":
+            if not args[3]:
+                self._on_search(args[0])
         elif event.startswith("os."):
             self._on_path(os.path.join(escaped(args[0] or "."), "*"))
         elif event == "glob.glob/2":
             self._on_path(os.path.join(escaped(args[2] or "."), os.fsdecode(args[0])), is_glob=True)
         else:
+            if event.endswith("rglob") or str(args[1]).startswith("**"):
+                self._on_search(args[0])
             self._on_path(os.path.join(escaped(args[0]), "**" * event.endswith("rglob"), args[1]), is_glob=True)
+
+    def _on_search(self, top: Any) -> None:
+        if os.path.abspath(top) == self._root and find_asker():
+            links = (it.name for it in list(os.scandir(self._root)) if it.is_symlink() and it.is_dir())
+            self._unsearched = sorted(it for it in links if it != "outputs" and not it.startswith(".ciro-"))
 
     def _on_path(self, given: str, is_glob: bool = False) -> None:
         pattern = os.path.normpath(os.path.join(escaped(os.getcwd()), given))

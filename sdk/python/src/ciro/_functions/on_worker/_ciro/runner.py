@@ -105,9 +105,7 @@ def written_files(settings: Settings, journal: Journal, writes: Writes) -> objec
     """None if there are none."""
     encoder = Encoder(journal.bytes, False)
     copies = [encoder.directory(name, writes.is_untouched) for name in settings["writes"]]
-    notes = journal.notes()
-    if appended := writes.appended():
-        notes["appended"] = appended
+    notes = {**journal.notes(), **writes.notes()}
     left = [name for name in notes.pop("left", []) if os.path.abspath(name) not in encoder.copied]
     return {"copies": copies, "left": left, **notes} if copies or left or notes else None
 
