@@ -69,9 +69,7 @@ pub async fn serve(
     let is_crowd = || client.read(|state| state.is_crowd() && refuse_unregistered(state, worker, 0).is_none());
     let reply = match request.body.ok_or(MALFORMED)? {
         _ if let Some(inquiry) = &request.inquiry => {
-            let mut standing = inquiries.answer(client, worker, inquiry.full).await;
-            let now = client.log_now();
-            standing.invitation = client.read(|state| admission::invitation_state(state, &inquiry.invitation, now));
+            let standing = inquiries.answer(client, worker, inquiry).await;
             proto::WorkerReply { standing: Some(standing), ..Default::default() }
         }
         _ if !request.heartbeat.is_empty() => {

@@ -47,15 +47,24 @@ impl Inquiries {
         Self { next_full: Mutex::default(), lost_bids }
     }
 
-    pub(super) async fn answer(&self, client: &consensus::Handle, worker: WorkerId, full: bool) -> proto::Standing {
+    pub(super) async fn answer(
+        &self,
+        client: &consensus::Handle,
+        worker: WorkerId,
+        inquiry: &proto::Inquiry,
+    ) -> proto::Standing {
         let mut answer = client.read(|state| standing(state, worker));
+        let now = client.log_now();
+        answer.invitation = client.read(|state| super::admission::invitation_state(state, &inquiry.invitation, now));
         let summary = client.summary();
         answer.has_leader = summary.staleness_ms.is_some_and(|ms| ms < LEADERLESS_MS);
-        let refused = self.lost_bids.refusals().of_worker(worker, client.log_now());
+        let refused = self.lost_bids.refusals().of_worker(worker, now);
         if let Some(refused) = refused.filter(|_| summary.leader == Some(summary.node)) {
             answer.refused = client.read(|state| refused_job(state, refused));
         }
-        if full && let Ok(mut next) = tokio::time::timeout(TURN_WAIT, self.next_full.lock()).await {
+        if inquiry.full
+            && let Ok(mut next) = tokio::time::timeout(TURN_WAIT, self.next_full.lock()).await
+        {
             tokio::time::sleep_until(next.unwrap_or_else(clock::instant).into()).await;
             let begun = clock::instant();
             add_details(&mut answer, &client.view(), worker);
@@ -102,7 +111,9 @@ fn add_details(answer: &mut proto::Standing, state: &State, worker: WorkerId) {
         let fact = change.fact.as_str().to_owned();
         answer.reputation_changes.push(proto::ReputationChange { fact, times: change.times, value: change.value });
     }
-    if state.access().admits(worker) {
+    // An invited owner chooses prices before the worker is admitted.
+    let is_invited = answer.invitation.as_ref().is_some_and(|invitation| invitation.refusal.is_empty());
+    if is_invited || state.access().admits(worker) {
         answer.going_prices = going_prices(state);
         answer.others_ask = Some(wire::hourly_to_proto(others_ask(state, worker)));
     }

@@ -100,6 +100,17 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_others() {
+    let cluster = Cluster::closed(1).await;
+    cluster.administer(&["balance", "unit", "EUR", "--decimals", "2"]);
+    let (ana, ben) = (Person::new(), Person::new());
+    let (first, second) = (cluster.invite_person(&["ana"]), cluster.invite_person(&["ben"]));
+    said(&mut ana.owner(&["join", &first, "--run", "sha256", "--yes", "--per-cpu-hour", "2EUR"]), 0);
+    let joined = said(&mut ben.owner(&["join", &second, "--run", "sha256", "--yes"]), 0);
+    assert!(joined.contains("Other workers ask 2.00 EUR"), "{joined}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_line_gives_a_worker_and_a_login_that_outlive_the_inviting_node_until_it_is_revoked() {
     let mut cluster = Cluster::closed(3).await;
     let names_all = |line: &String| line.parse::<Invitation>().unwrap().nodes.len() == 3;
