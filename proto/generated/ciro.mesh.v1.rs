@@ -735,6 +735,19 @@ pub struct Assignment {
     /// with keep_warm_secs: jobs with the same digest and the same secrets may share a process
     #[prost(bytes = "bytes", tag = "34")]
     pub process_digest: ::prost::bytes::Bytes,
+    /// from feature level 5 on
+    #[prost(message, optional, tag = "35")]
+    pub pay_terms: ::core::option::Option<PayTerms>,
+}
+/// What the cluster has taken from the worker's registration. If that is outdated, as after a restore, the worker
+/// refuses the attempt as not_ready, and registers again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PayTerms {
+    #[prost(string, tag = "1")]
+    pub payout_address: ::prost::alloc::string::String,
+    /// of the job's model
+    #[prost(message, optional, tag = "2")]
+    pub token_prices: ::core::option::Option<super::super::job::v1::TokenPrices>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Stop {

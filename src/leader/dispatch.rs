@@ -106,6 +106,7 @@ pub(super) struct Item {
     takes_parts: bool,
     wait_ms: u32,
     payment: proto::Payment,
+    pay_terms: Option<proto::PayTerms>,
     warm: Option<ciro_domain::keep_warm::Warm>,
 }
 
@@ -175,6 +176,7 @@ pub(super) fn choose(
             takes_parts: job.spec.saves() && state.follows(Rule::CheckpointHistory),
             wait_ms: state.wait_ms(award),
             payment: wire::payment(state, job),
+            pay_terms: wire::pay_terms(state, job, key.1),
             warm: job.warm(state.access(), at),
         };
         pack(batches, award.worker, item, most, due == Due::Doubtful);
@@ -208,7 +210,7 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes, takes_parts, wait_ms, payment, warm } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, takes_parts, wait_ms, payment, pay_terms, warm } = item;
     let input = &job.spec.input;
     let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
 
@@ -253,6 +255,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         name: job.spec.name().unwrap_or_default().to_owned(),
         directories: job.spec.outputs_of().iter().filter(|of| of.is_directory).map(|of| of.name.clone()).collect(),
         payment: Some(payment.clone()),
+        pay_terms: pay_terms.clone(),
         price: job.run(*attempt).map(|run| wire::price_to_bytes(run.award.price)).unwrap_or_default(),
         parent_outputs: job
             .spec

@@ -179,9 +179,11 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
 }
 
 fn model_terms_to_proto(from: &ModelTerms) -> proto::ModelTerms {
-    let prices =
-        from.prices.map(|it| proto::TokenPrices { input: price_to_bytes(it.input), output: price_to_bytes(it.output) });
-    proto::ModelTerms { context_length: from.context_length, prices }
+    proto::ModelTerms { context_length: from.context_length, prices: from.prices.map(token_prices_to_proto) }
+}
+
+pub(super) fn token_prices_to_proto(from: TokenPrices) -> proto::TokenPrices {
+    proto::TokenPrices { input: price_to_bytes(from.input), output: price_to_bytes(from.output) }
 }
 
 fn model_terms_from_proto(from: &proto::ModelTerms) -> Option<ModelTerms> {

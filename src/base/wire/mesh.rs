@@ -5,12 +5,14 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use ciro_domain::attempt_end::EARLY_MS;
 use ciro_domain::currency::Currency;
-use ciro_domain::feature_level::Rule;
+use ciro_domain::feature_level::{BILLS, Rule};
 use ciro_domain::job::Source;
 use ciro_domain::tokens::Tokens;
+use ciro_domain::worker::Capabilities;
 use ciro_domain::{Digest, Job, JobId, PeerId, State, WorkerId, bid_proof};
 use prost::Message;
 
+use super::convert::token_prices_to_proto;
 use super::proto::mesh::v1 as proto;
 
 pub fn encode(message: &impl Message) -> Bytes {
@@ -48,6 +50,22 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
         free_failure_ms: if may_be_repeated { EARLY_MS } else { 0 },
         client: client.unwrap_or_default().to_owned(),
     }
+}
+
+/// The terms on which an attempt will be paid. Token prices are fixed by the award.
+pub fn pay_terms(state: &State, job: &Job, attempt: u32) -> Option<proto::PayTerms> {
+    let declared = &state.worker(job.run(attempt)?.award.worker).filter(|_| state.level() >= BILLS)?.capabilities;
+    let prices = job.token_prices(attempt).or_else(|| declared.model_terms(&job.spec.model()?.name).prices);
+    let payout_address = declared.payout_address.map(|address| address.to_string()).unwrap_or_default();
+    Some(proto::PayTerms { payout_address, token_prices: prices.map(token_prices_to_proto) })
+}
+
+/// Whether an assignment pays as the worker declares now. One that declares no address keeps its last one.
+pub fn pays_as_declared(assignment: &proto::Assignment, declared: &Capabilities) -> bool {
+    assignment.pay_terms.as_ref().is_none_or(|terms| {
+        declared.payout_address.is_none_or(|address| address.to_string() == terms.payout_address)
+            && declared.model_terms(&assignment.model).prices.map(token_prices_to_proto) == terms.token_prices
+    })
 }
 
 pub fn token_limits(payment: &proto::Payment) -> Option<Tokens> {

@@ -18,12 +18,8 @@ use crate::cluster::registrar::register;
 impl Agent {
     pub(super) fn bid(&mut self, leader: PeerId, announcement: Announcement) {
         self.follow_reload();
-        let has_new_unit = self.parts.monitor.learn_unit(announcement.unit.as_ref().and_then(wire::unit_from_proto));
+        self.parts.monitor.learn_unit(announcement.unit.as_ref().and_then(wire::unit_from_proto));
         self.follow_currency();
-        // The leader bills tokens at the prices of the registration, which is still on its way.
-        if has_new_unit && self.settings.price_list.needs_currency() {
-            return;
-        }
         let (bids, prices) = self.bids_for(leader, &announcement);
         let monitor = Arc::clone(&self.parts.monitor);
         let count = move |jobs: &[OpenJob], sent: &Bids, otherwise| {

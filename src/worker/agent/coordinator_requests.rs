@@ -73,6 +73,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let price = wire::price_from_bytes(&assignment.price).unwrap_or_default();
     let (payment, disk) = (assignment.payment.clone().unwrap_or_default(), assignment.disk.clone());
     let turn = Turn { client: payment.client.clone(), priority: assignment.priority };
+    let pays_as_declared = wire::pays_as_declared(&assignment, &agent.settings.capabilities);
     let mut work = parse(assignment).ok_or("malformed")?;
     work.extras.share = agent.parts.monitor.share.clone();
     let key @ (job, attempt) = work.key;
@@ -82,6 +83,10 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     }
     if agent.is_stopping() {
         return Err("stopping");
+    }
+    if !pays_as_declared {
+        agent.parts.registration.send_replace(Registration::Unregistered);
+        return Err(wire::NOT_READY);
     }
     if !agent.parts.attempt_runner.executor.knows(&work.kind) {
         return Err("unknown_type");

@@ -1,7 +1,7 @@
 //! Registers this worker with the coordinators.
 //!
 //! A registration is a log entry, so it is repeated only if necessary: at the start, when the capabilities change,
-//! when a coordinator does not know the worker, and after a time without any, because the cluster may be another one.
+//! when a coordinator does not know the worker or has outdated terms of it, and after a time without any, because the cluster may be another one.
 //!
 //! A closed cluster refuses workers that it has not admitted. Then the worker shows its invitation, if it has one, and
 //! otherwise asks again until an operator admits it. An invitation that was not needed for that is shown after the

@@ -235,19 +235,17 @@ impl Monitor {
         market.is_unit = market.currency.is_some() && !self.has_token.load(Ordering::Relaxed);
     }
 
-    /// Takes the unit of an announcement, so that no bid has outdated decimals. Returns whether it is new.
-    pub fn learn_unit(&self, unit: Option<Currency>) -> bool {
-        self.replace_currency(unit, false)
+    /// Takes the unit of an announcement, so that no bid has outdated decimals.
+    pub fn learn_unit(&self, unit: Option<Currency>) {
+        self.replace_currency(unit, false);
     }
 
-    fn replace_currency(&self, told: Option<Currency>, is_token: bool) -> bool {
-        let is_new = told.is_some() && told != *self.currency.borrow();
-        if is_new {
+    fn replace_currency(&self, told: Option<Currency>, is_token: bool) {
+        if told.is_some() && told != *self.currency.borrow() {
             self.typed.lock().price_list.unit_warning(told.as_ref()).inspect(|warning| tracing::warn!("{warning}"));
             self.has_token.store(is_token, Ordering::Relaxed);
             self.currency.send_replace(told);
         }
-        is_new
     }
 
     /// The causes for which the worker can get no job at all.

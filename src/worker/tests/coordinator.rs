@@ -13,7 +13,7 @@ use ciro_base::wire::proto::mesh::v1::report::Outcome;
 use ciro_base::wire::proto::mesh::v1::worker_request::Body;
 use ciro_base::wire::proto::mesh::v1::{
     Announcement, Assign, Assignment, Bids, CoordinatorReply, CoordinatorRequest, Heartbeat, ItemReply, OpenJob,
-    Output, Register, Renew, Renewal, Report, Stop, WorkerReply, WorkerRequest,
+    Output, PayTerms, Register, Renew, Renewal, Report, Stop, WorkerReply, WorkerRequest,
 };
 use ciro_domain::{Digest, JobId, PeerId};
 use ciro_mesh::{self as mesh, Gossip, Handle, Identity, Inbox, Lane, Options, Request, Role, Topic};
@@ -216,6 +216,19 @@ impl Coordinator {
             ..Assignment::default()
         };
         self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await
+    }
+
+    /// Assigns a job whose pay goes to this address.
+    pub async fn assign_for(&self, worker: PeerId, kind: &str, (job, attempt): Key, address: &str) -> ItemReply {
+        let assignment = Assignment {
+            attempt: Some(wire::attempt_ref(job, attempt)),
+            r#type: kind.to_owned(),
+            timeout_secs: 60,
+            lease_ms: 60_000,
+            pay_terms: Some(PayTerms { payout_address: address.to_owned(), token_prices: None }),
+            ..Assignment::default()
+        };
+        self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await.remove(0)
     }
 
     /// Assigns a job whose input `bytes` is given by reference to `uri`.
