@@ -30,7 +30,7 @@ fn two_honest_workers_return_the_same_bytes_and_the_local_result() {
     ] {
         let (local, remote) = (Project::new(FILES), Project::new(FILES));
         let request = remote.request(OPTIONS, line).unwrap();
-        let (one, other) = (run_honestly(&request), run_after("umask 077; export TZ=XXX-9", &request));
+        let (one, other) = (run_honestly(&request), run_after("umask 077; export TZ=JST-9", &request));
         assert_eq!(bytes_of(&one), bytes_of(&other), "{line}");
         assert_eq!(take(&request, &one).unwrap_or_else(|failure| panic!("{line}: {failure}")), local.locally(line));
         assert_eq!(without_times(remote.state()), without_times(local.state()), "{line}");
