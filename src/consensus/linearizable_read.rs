@@ -17,6 +17,7 @@ use ciro_base::clock;
 use ciro_base::telemetry::request;
 use ciro_domain::NodeId;
 use ciro_mesh::Lane;
+use openraft::async_runtime::WatchReceiver as _;
 use openraft::{LinearizerOption, ReadPolicy};
 use tokio::time::{sleep, timeout};
 
@@ -83,11 +84,36 @@ where
 
 /// On the leader: an index that covers everything committed, confirmed by a quorum.
 pub(super) async fn read_index(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
-    match timeout(limit, context.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
-        Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-        Ok(Err(_)) => Err(Error::NoLeader),
-        Err(_) => Err(Error::Timeout),
+    let asked = clock::instant();
+    let confirmed = async {
+        let linearizer = context.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|_| Error::NoLeader)?;
+        let read = linearizer.read_log_id();
+        wait_for_quorum(context, read.log_id().leader_id.term, asked).await?;
+        Ok(read.index())
+    };
+    timeout(limit, confirmed).await.map_err(|_| Error::Timeout)?
+}
+
+/// Waits until a quorum has accepted a request that was sent after `asked`, or this node no longer leads in `term`.
+async fn wait_for_quorum(context: &NodeContext, term: u64, asked: Instant) -> Result<(), Error> {
+    let (mut answers, mut metrics) = (context.link.answered.changes(), context.raft.metrics());
+    while quorum_answered(context, term) < Some(asked) {
+        if context.route() != (Route::Here { term }) {
+            return Err(Error::NoLeader);
+        }
+        tokio::select! {
+            _ = answers.changed() => {}
+            changed = metrics.changed() => changed.map_err(|_| Error::NoLeader)?,
+        }
     }
+    Ok(())
+}
+
+/// Raft's own confirmation is not enough: see [`super::trackers::answered`].
+fn quorum_answered(context: &NodeContext, term: u64) -> Option<Instant> {
+    let metrics = context.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    context.quorum_answered(&metrics).filter(|_| metrics.current_term == term)
 }
 
 /// On the leader: like [`read_index`], under its lease. Fails at once if the leader holds none, is handing over, or
@@ -102,5 +128,7 @@ pub(super) async fn lease_index(context: &NodeContext) -> Result<u64, Error> {
     let linearizer = timeout(context.options.lease(), context.raft.get_read_linearizer(option))
         .await
         .map_err(|_| Error::NoLeader)?;
-    linearizer.map(|linearizer| linearizer.read_log_id().index()).map_err(|_| Error::NoLeader)
+    let read = *linearizer.map_err(|_| Error::NoLeader)?.read_log_id().log_id();
+    let is_held = quorum_answered(context, read.leader_id.term).is_some_and(|sent| sent.elapsed() < trusted);
+    is_held.then_some(read.index).ok_or(Error::NoLeader)
 }

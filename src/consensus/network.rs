@@ -85,8 +85,13 @@ impl Handle {
                 "the member needs log entries that were removed: sending a snapshot",
             )));
         }
-        let sent = self.link.send(self.target, self.lane, &Append(rpc), self.limit).await;
-        sent.map_err(|failure| self.rpc_error(failure, RPCTypes::AppendEntries, self.limit))
+        let (term, sent) = (rpc.vote.leader_id.term, clock::instant());
+        let answer = self.link.send(self.target, self.lane, &Append(rpc), self.limit).await;
+        let answer = answer.map_err(|failure| self.rpc_error(failure, RPCTypes::AppendEntries, self.limit))?;
+        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.link.answered.record(self.target, term, sent);
+        }
+        Ok(answer)
     }
 
     /// Compares a member's answer with what it acknowledged before: if it has less now, it has lost data.

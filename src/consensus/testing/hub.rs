@@ -9,7 +9,7 @@ use ciro_domain::NodeId;
 use ciro_mesh::{Error, Lane};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::Raft;
 #[cfg(test)]
@@ -40,6 +40,8 @@ struct Wires {
     penalties: BTreeMap<NodeId, u64>,
     /// The newest request on the append lane to each receiver, with its sender.
     appends: BTreeMap<NodeId, (NodeId, Bytes)>,
+    /// What releases each answer that waits on the append lane, the oldest first. `None`: answers do not wait.
+    held: Option<Vec<oneshot::Sender<()>>>,
 }
 
 impl Wires {
@@ -85,6 +87,20 @@ impl Hub {
     /// Loses the answers to requests on this lane that arrive before [`Self::heal`]. The requests take effect.
     pub fn lose_answers(&self, lane: Lane) {
         self.wires().deaf.insert(lane);
+    }
+
+    /// Lets the answers on the append lane wait, as they do in the socket of a stopped process.
+    pub fn hold_answers(&self) {
+        self.wires().held = Some(Vec::new());
+    }
+
+    pub fn held_answers(&self) -> usize {
+        self.wires().held.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Holds no further answers. Each of those that wait is delivered when its item is dropped.
+    pub fn take_held_answers(&self) -> Vec<oneshot::Sender<()>> {
+        self.wires().held.take().unwrap_or_default()
     }
 
     pub fn delay(&self, delay: Duration) {
@@ -160,6 +176,15 @@ impl Hub {
         lost
     }
 
+    async fn released(&self) {
+        let (release, released) = oneshot::channel();
+        match &mut self.wires().held {
+            Some(held) => held.push(release),
+            None => return,
+        }
+        let _ = released.await;
+    }
+
     async fn unpaused(&self, me: NodeId, peer: NodeId) {
         let mut paused = self.paused.subscribe();
         let _ = paused.wait_for(|paused| !paused.contains(&me) && !paused.contains(&peer)).await;
@@ -193,6 +218,9 @@ impl Transport for Wire {
                 self.hub.unpaused(self.me, peer).await;
                 if self.hub.answer_lost(self.me, peer, deaf, lane, kind) {
                     return Err(Error::Lost(peer));
+                }
+                if lane == Lane::Append {
+                    self.hub.released().await;
                 }
                 served.map_err(|error| Error::Refused { peer, reason: error.to_string() })
             };

@@ -70,6 +70,42 @@ async fn delayed_messages_do_not_make_the_state_look_fresh() {
     cluster.shutdown().await;
 }
 
+/// The answer for the first entry makes the leader send its commit, in a request without entries. That request never
+/// arrives, and the answer for the second entry must not count for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn answers_from_before_a_read_do_not_confirm_it() {
+    let cluster = leased().await;
+    let leader = cluster.leader().await.0;
+    let client = cluster.client(leader);
+    client.submit(submission(0), LIMIT).await.unwrap().1.unwrap();
+    // At this distance, several requests are under way at once.
+    cluster.hub.delay(Duration::from_millis(40));
+    cluster.hub.hold_answers();
+    for n in [1, 2] {
+        let held = cluster.hub.held_answers();
+        client.submit(submission(n), Duration::from_millis(100)).await.unwrap_err();
+        wait_until("both followers have answered", || cluster.hub.held_answers() >= held + 2).await;
+    }
+    cluster.hub.isolate([leader]);
+    let cut = clock::instant();
+    lease_is_held(&client.context, false).await;
+
+    let deliver = async {
+        for answer in cluster.hub.take_held_answers() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            drop(answer);
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        linearizable_read::lease_index(&client.context).await
+    };
+    let (read, leased) = tokio::join!(linearizable_read::read_index(&client.context, Duration::from_secs(1)), deliver);
+    assert!(read.is_err() && leased.is_err(), "a leader without a quorum serves reads: {read:?}, {leased:?}");
+    assert!(client.context.last_quorum() < Some(cut), "old answers make its state look fresh");
+    drop(client);
+    cluster.hub.heal();
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_reads_need_no_quorum_and_end_with_the_lease() {
     let cluster = leased().await;
