@@ -75,7 +75,7 @@ export async function assertFits(page) {
       )
       .map((element) => element.outerHTML.slice(0, 100)),
   );
-  assert.deepEqual(beyond.slice(0, 3), [], page.url());
+  assert.deepEqual(beyond.slice(0, 3), [], `${page.url()} at a width of ${page.viewportSize().width}`);
   assert.ok(
     await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth),
     `${page.url()} scrolls sideways`,

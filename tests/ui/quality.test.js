@@ -38,7 +38,7 @@ test("no page has a serious fault of accessibility or leaves its place, in any s
   await page.evaluate(axe.source);
   for (const hash of Object.values(pages)) {
     await visit(page, hash);
-    for (const width of [820, 1110, 1260, 3840])
+    for (const width of [820, 1110, 1260, 1510, 3840])
       await page.setViewportSize({ width, height: 900 }).then(() => assertFits(page));
     for (const [width, colorScheme] of [
       [1400, "light"],
