@@ -91,7 +91,8 @@ pub(super) async fn read_index(context: &NodeContext, limit: Duration) -> Result
         wait_for_quorum(context, read.log_id().leader_id.term, asked).await?;
         Ok(read.index())
     };
-    timeout(limit, confirmed).await.map_err(|_| Error::Timeout)?
+    // In a box, or the types of the callers' futures are too deep for the compiler.
+    timeout(limit, Box::pin(confirmed)).await.map_err(|_| Error::Timeout)?
 }
 
 /// Waits until a quorum has accepted a request that was sent after `asked`, or this node no longer leads in `term`.
