@@ -5,6 +5,7 @@ import contextlib
 import http.client
 import json
 import os
+import random
 import re
 import resource
 import signal
@@ -150,6 +151,20 @@ def test_many_waiting_calls_take_few_connections_and_end_with_their_client(devne
 
     with Recorder(devnet) as proxy:
         assert {isinstance(error, CiroError) and error.code for error in asyncio.run(main(proxy))} == {"closed"}
+
+
+def test_a_client_that_is_closed_at_any_moment_of_its_submissions_ends_them_all(devnet):
+    async def main(turns):
+        async with AsyncClient(devnet.urls()[0]) as client:
+            runs = [asyncio.create_task(client.run("nobody")) for _ in range(20)]
+            for _ in range(turns):
+                await asyncio.sleep(0.0005)
+        return await asyncio.wait_for(asyncio.gather(*runs, return_exceptions=True), 120)
+
+    seed = int(os.environ.get("CIRO_TEST_SEED") or random.getrandbits(32))
+    print(f"CIRO_TEST_SEED={seed}")
+    for turns in random.Random(seed).choices(range(1, 40), k=40):
+        assert {getattr(error, "code", repr(error)) for error in asyncio.run(main(turns))} == {"closed"}
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,7 @@ Invariants
 * A request ends only by a refusal, or when no node has served it for `patience` seconds. Waiting for room in the
   cluster does not count.
 * No answer is older than a write that was answered before its request.
+* `close` ends every request, and every read of an answer's body.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ import logging
 import os
 import random
 import time
+import weakref
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
@@ -61,6 +63,7 @@ class Transport:
         self._current = self._place_of(cluster.members.first if cluster.members else None)
         # By whether their requests wait.
         self._pools: dict[bool, aiohttp.ClientSession] = {}
+        self._responses: weakref.WeakSet[aiohttp.ClientResponse] = weakref.WeakSet()
         self._is_closed = self._has_answered = False
         self._session, self._session_index = "", -1
         self._warnings: set[str] = set()
@@ -68,8 +71,15 @@ class Transport:
 
     async def close(self) -> None:
         self._is_closed = True
+        # A pool closes its connections without waking those who read from them.
+        for response in list(self._responses):
+            response.close()
         for pool in self._pools.values():
             await pool.close()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise CiroError("closed", "the client is closed")
 
     async def call(
         self,
@@ -171,6 +181,7 @@ class Transport:
                 if not self._members or all(it.name in distrusted for it in self._nodes):
                     raise error from None
             except BROKEN as broken:
+                self._check_open()
                 advice = f"Check the network. {MOVED}" if self._members else _advice(node)
                 error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", advice)
                 if not repeats_breaks:
@@ -197,8 +208,7 @@ class Transport:
         body: bytes | None,
         headers: Mapping[str, str],
     ) -> aiohttp.ClientResponse:
-        if self._is_closed:
-            raise CiroError("closed", "the client is closed")
+        self._check_open()
         waits = _is_wait(path, query or {}, headers)
         if waits not in self._pools:
             connector = aiohttp.TCPConnector(limit=0 if waits else _CONNECTIONS_MAX)
@@ -224,6 +234,9 @@ class Transport:
             allow_redirects=False,
             timeout=aiohttp.ClientTimeout(total=total, sock_connect=_CONNECT_SECS, sock_read=_SILENCE_SECS),
         )
+        self._responses.add(response)
+        if self._is_closed:
+            response.close()
         if (index := response.headers.get("X-Ciro-Applied-Index", "")).isdigit():
             self.note_session(response.headers.get("X-Ciro-Session", ""), int(index))
         if response.status < 300:
