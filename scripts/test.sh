@@ -86,7 +86,7 @@ step_format() {
 step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries && gaps_in_the_table_are_found || return
-  only_last_steps_are_skipped_when_late || return
+  only_last_steps_are_skipped_when_late && functions_have_names_of_their_own || return
   tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/cluster tests/wan tests/bench tests/model_image examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
@@ -100,6 +100,11 @@ only_last_steps_are_skipped_when_late() {
   said=$(CIRO_TEST_LATE_SECS=0 && RUN=$RUN/late && LOG=$RUN/log && TESTS=$RUN/none && PLACE=foreground && mkdir "$RUN" &&
     step_python() { true; } && step_ui() { false; } && run_steps ui python >/dev/null && verdict_of python && say_unchecked ui)
   [[ $said = ok*'ui: THIS STEP WAS NOT RUN'* ]] || { say "a late run must run python, and warn that it skips ui, but it says: $said"; return 1; }
+}
+
+# All files of the steps are read into one shell, where a second function of one name replaces the first in silence.
+functions_have_names_of_their_own() {
+  ! grep -ohE '^\w+\(\)' scripts/lib.sh scripts/test.sh scripts/test/*.sh | sort | uniq --repeated | sed 's/$/ is defined twice/' | grep .
 }
 
 # The load generator for etcd and NATS.

@@ -34,16 +34,16 @@ stops_for_free() {
   api=$(network_api)
   job=$(curl -sf --max-time 10 "$api/jobs" -H 'content-type: application/json' \
     -d "{\"type\": \"sleep\", \"payload\": \"$(base64 <<<8)\", \"retry\": {\"max_attempts\": 1}}" | jq -er .id) &&
-    shows "$job" '.state == "running"' &&
+    job_shows "$job" '.state == "running"' &&
     "$@" scripts/devnet.sh down && "$@" scripts/devnet.sh resume >/dev/null &&
-    shows "$job" '.state == "completed" and .attempt == 2' && return
+    job_shows "$job" '.state == "completed" and .attempt == 2' && return
   say "a job that may be tried once did not survive a stop of the network:"
   curl -s --max-time 10 "$api/jobs/$job"
   return 1
 }
 
-# shows JOB CONDITION: waits until it holds.
-shows() {
+# job_shows JOB CONDITION: waits until it holds.
+job_shows() {
   local api deadline=$((SECONDS + 60))
   api=$(network_api)
   until curl -sf --max-time 10 "$api/jobs/$1" | jq -e "$2" >/dev/null; do
