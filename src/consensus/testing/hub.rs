@@ -40,7 +40,7 @@ struct Wires {
     penalties: BTreeMap<NodeId, u64>,
     /// The newest request on the append lane to each receiver, with its sender.
     appends: BTreeMap<NodeId, (NodeId, Bytes)>,
-    /// What releases each answer that waits on the append lane, the oldest first. `None`: answers do not wait.
+    /// A sender that releases each held answer of the append lane, the oldest first. `None`: answers do not wait.
     held: Option<Vec<oneshot::Sender<()>>>,
 }
 
