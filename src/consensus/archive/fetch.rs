@@ -3,20 +3,18 @@
 //! A segment is fetched in parts, each a request with an answer, and accepted only if its digest matches the
 //! replicated state. Completely fetched segments are kept, so an interrupted fetch continues with the next one.
 //!
-//! A segment is *lost* for now if the first member that was asked does not have it intact, and no other member
-//! supplied it. Members that do not answer make no difference: a node that is down must not block work that can
-//! continue without the segment.
+//! A segment is *lost* for now if the members that answer do not have it intact. The leader must be among them, or any
+//! member if this node leads. Other members that do not answer make no difference: a node that is down must not block
+//! work that can continue without the segment.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_base::tasks::Tasks;
 use ciro_domain::archive::{LENGTH_MAX, Segment};
 use ciro_domain::{Digest, NodeId};
 use ciro_mesh::Lane;
 use futures::{StreamExt as _, stream};
 
-use super::Archive;
 use crate::context::NodeContext;
 use crate::link::{FRAME_LIMIT, Link};
 use crate::messages::SegmentRead;
@@ -38,20 +36,18 @@ enum FetchError {
     Unheard(Failure),
 }
 
-/// Fetches segments into the archive, each from the first of `sources` that supplies it. Returns the lost ones.
+/// Fetches segments into the archive, each from the first member that supplies it. Returns the lost ones.
 ///
 /// # Errors
 ///
 /// Names a segment that could not be requested or written. The other segments were fetched nevertheless.
 pub(crate) async fn fetch(
-    archive: &Archive,
-    link: &Link,
-    tasks: &Tasks,
-    sources: &[NodeId],
+    context: &NodeContext,
+    leader: Option<NodeId>,
     segments: Vec<Arc<Segment>>,
 ) -> Result<Vec<Arc<Segment>>, String> {
     let one = |segment: Arc<Segment>| async move {
-        let here = fetch_one(archive, link, tasks, sources, &segment).await?;
+        let here = fetch_one(context, leader, &segment).await?;
         Ok((!here).then_some(segment))
     };
     let all: Vec<Result<_, String>> =
@@ -60,32 +56,27 @@ pub(crate) async fn fetch(
 }
 
 /// Returns whether the segment is here now; if not, it is lost.
-async fn fetch_one(
-    archive: &Archive,
-    link: &Link,
-    tasks: &Tasks,
-    sources: &[NodeId],
-    segment: &Arc<Segment>,
-) -> Result<bool, String> {
-    let mut asked_first = true;
-    for (source, turn) in sources.iter().zip(0..) {
-        match take(link, *source, segment).await {
+async fn fetch_one(context: &NodeContext, leader: Option<NodeId>, segment: &Arc<Segment>) -> Result<bool, String> {
+    let sources = context.sources(leader);
+    let mut is_lost = sources.is_empty();
+    for source in sources {
+        match take(&context.link, source, segment).await {
             Ok(bytes) => {
-                let (archive, wanted) = (archive.clone(), Arc::clone(segment));
-                let stored = tasks.spawn_blocking(move || archive.restore(&wanted, &bytes)).await;
+                let (archive, wanted) = (context.archive.clone(), Arc::clone(segment));
+                let stored = context.tasks.spawn_blocking(move || archive.restore(&wanted, &bytes)).await;
                 let stored = stored.map_err(|error| error.to_string())?;
                 return stored.map(|()| true).map_err(|error| format!("write segment {}: {error}", segment.name()));
             }
             Err(FetchError::Lacks(why)) => {
-                tracing::debug!(segment = segment.name(), from = %source, why, "segment not downloaded")
+                tracing::debug!(segment = segment.name(), from = %source, why, "segment not downloaded");
+                is_lost |= leader == Some(source) || leader == Some(context.node);
             }
             Err(FetchError::Unheard(why)) => {
                 tracing::debug!(segment = segment.name(), from = %source, ?why, "segment not downloaded");
-                asked_first &= turn > 0;
             }
         }
     }
-    if asked_first { Ok(false) } else { Err(format!("no member could send segment {}", segment.name())) }
+    if is_lost { Ok(false) } else { Err(format!("no member could send segment {}", segment.name())) }
 }
 
 async fn take(link: &Link, source: NodeId, segment: &Segment) -> Result<Vec<u8>, FetchError> {
@@ -125,8 +116,7 @@ pub(crate) async fn repair(context: Arc<NodeContext>) {
                 break;
             }
             let leader = context.metrics().current_leader;
-            let sources: Vec<NodeId> = context.sources(leader);
-            match fetch(archive, &context.link, &context.tasks, &sources, vec![Arc::clone(&segment)]).await {
+            match fetch(&context, leader, vec![Arc::clone(&segment)]).await {
                 Ok(lost) if lost.is_empty() => {
                     tracing::info!(segment = segment.name(), "segment of the archive repaired")
                 }

@@ -66,9 +66,8 @@ pub(crate) async fn complete(
         return Ok(());
     }
     context.receiver.check_room(lacking.iter().map(|segment| segment.bytes).sum(), room)?;
-    let (count, sources) = (lacking.len(), context.sources(Some(peer)));
-    tracing::info!(segments = count, from = %peer, "downloading segments of the snapshot");
-    let fetched = fetch(&context.archive, &context.link, &context.tasks, &sources, lacking);
+    tracing::info!(segments = lacking.len(), from = %peer, "downloading segments of the snapshot");
+    let fetched = fetch(context, Some(peer), lacking);
     match tokio::time::timeout(FETCH_LIMIT, fetched).await {
         Ok(Ok(lost)) => {
             if let Some(first) = lost.first() {

@@ -194,6 +194,25 @@ async fn a_follower_joins_although_a_segment_is_lost_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_leader_finds_a_segment_lost_although_the_member_that_it_asks_first_is_down() {
+    let mut cluster = few_in_memory(50).await;
+    let (leader, _) = cluster.leader().await;
+    end_jobs(&cluster, 0, 200).await;
+    same_segments(&cluster).await;
+    let asked_first = cluster.client(leader).context.sources(None)[0];
+    cluster.kill(asked_first).await;
+    for id in cluster.running() {
+        fs::remove_file(&files(&cluster, id)[0]).unwrap();
+    }
+    let client = cluster.client(leader);
+    let segment = client.read(|state| state.archive().segments().next().cloned()).unwrap();
+    let read = || client.context.archive.part(segment.number, &segment.sha256, 0, 1);
+    wait_until("the leader misses its file", || read().is_none()).await;
+    wait_until("the segment counts as lost", || client.lost_until().is_some()).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn segments_are_sent_within_the_limit_for_large_transfers() {
     let rate = 20_000;
     let cluster = few_on(2, Options { snapshot_bytes_per_sec: rate, ..steady() }).await;
