@@ -106,8 +106,12 @@ async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_othe
     let (ana, ben) = (Person::new(), Person::new());
     let (first, second) = (cluster.invite_person(&["ana"]), cluster.invite_person(&["ben"]));
     said(&mut ana.owner(&["join", &first, "--run", "sha256", "--yes", "--per-cpu-hour", "2EUR"]), 0);
-    let joined = said(&mut ben.owner(&["join", &second, "--run", "sha256", "--yes"]), 0);
-    assert!(joined.contains("Other workers ask 2.00 EUR"), "{joined}");
+    // A worker declares prices in a currency a moment after it has joined, because it must learn the decimals.
+    until(secs(60), "the second owner sees the price of the first", async || {
+        let joined = said(&mut ben.owner(&["join", &second, "--run", "sha256", "--yes", "--overwrite"]), 0);
+        joined.contains("Other workers ask 2.00 EUR").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
