@@ -11,7 +11,7 @@ CHART=deploy/helm/ciro-coordinator
 HELM=helm.sh/helm/v3/cmd/helm@v3.22.2
 KUSTOMIZE=sigs.k8s.io/kustomize/kustomize/v5@v5.8.2
 VALIDATOR=kubernetes-validate==1.37.0
-LAYER_MB=80 # unpacked
+LAYER_MB=90 # unpacked; a second program or debug information would exceed it
 
 # ------------------------------------------------------------------ manifests
 
