@@ -40,7 +40,7 @@ build() {
   need_build_tools
   need_tools perl
   tools=$(python_tools zig "${ZIG[@]}")
-  step "building for glibc $GLIBC (the first time takes some 40 minutes on two cores)"
+  step "building for glibc $GLIBC (the first time takes 25 to 40 minutes on two cores)"
   # One codegen unit and link-time optimisation make the programs smaller and faster, and the build slower.
   (cd "$ROOT" && PATH=$tools:$PATH CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 CARGO_PROFILE_RELEASE_LTO=thin \
     CIRO_COMMIT=${CIRO_COMMIT:-$(commit || true)} \
