@@ -111,24 +111,28 @@ with_shell() { on_node job submit --type sh --timeout 1h --payload "$1" "${@:2}"
 has_logged() { sleep 2 && on_node job logs "$1" | grep -q "$2"; }
 
 # Under emulation the worker itself is busy, so it is held meanwhile. Beside the job it would need minutes to end that.
-# Docker's daemons are busy there too. Their share is not that of the job, whose container has a group of its own.
+# The guest's daemons are busy there too, so the owner's CPU time is compared only with that of the job.
 owner_comes_first() {
-  local percent groups daemons used='grep -r ^usage_usec /sys/fs/cgroup --include cpu.stat'
-  within 600 "the $2 runs" has_logged "$1" busy &&
-    percent=$(as owner "sudo pkill -STOP -x ciro-worker; TIMEFORMAT=%P; $used >before || true
-      { time timeout 20 sh -c 'while :; do :; done'; } 2>&1 || true
-      $used >after || true; pgrep -r R -x sh >/dev/null") && on_node job cancel "$1" >/dev/null &&
-    as root 'pkill -KILL -r R -x sh; pkill -CONT -x ciro-worker' || return
-  groups=$(busy_groups) || return
-  daemons=$(awk '/(docker|containerd)\.service/ { ms += $1 } END { print int(ms * 100 / 20000 + 0.5) }' <<<"$groups")
-  say "beside a busy $2, the owner has $percent % of the CPU, and Docker's daemons have $daemons %"
-  [ $((${percent%.*} + daemons)) -ge $OWNER_PERCENT ] || { say "$groups"; return 1; }
+  local percent
+  within 600 "the $2 runs" has_logged "$1" busy && percent=$(as owner "$(declare -f share_of_owner); share_of_owner") &&
+    on_node job cancel "$1" >/dev/null && as root 'pkill -KILL -r R -x sh; pkill -CONT -x ciro-worker' || return
+  say "beside a busy $2, the owner has $percent % of the CPU time of both"
+  [ "$percent" -ge $OWNER_PERCENT ]
 }
 
-# The control groups that have used more than 50 ms of CPU time during the measurement.
-busy_groups() {
-  as owner 'cat before after' | awk '$1 in was && $2 - was[$1] > 50000 { print int(($2 - was[$1]) / 1000), "ms", $1 } { was[$1] = $2 }' |
-    sed 's|/sys/fs/cgroup||; s|cpu.stat.*||'
+# Runs in the guest, and prints a percentage. It fails if the job has got no CPU time at all.
+share_of_owner() {
+  local job owner before after
+  sudo pkill -STOP -x ciro-worker
+  job=$(pgrep -r R -x sh)
+  sh -c 'while :; do :; done' &
+  owner=$!
+  before=$(cat "/proc/$owner/stat" "/proc/$job/stat")
+  sleep 20
+  after=$(cat "/proc/$owner/stat" "/proc/$job/stat")
+  kill "$owner"
+  awk '{ ticks[NR] = $14 + $15 } END { owner = ticks[3] - ticks[1]; job = ticks[4] - ticks[2]
+    if (job == 0) exit 1; print int(100 * owner / (owner + job)) }' <<<"$before"$'\n'"$after"
 }
 
 # The log also has the worker's own notes, such as the checkpoint from which the attempt continues.
