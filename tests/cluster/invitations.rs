@@ -103,12 +103,15 @@ impl Cluster {
 async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_others() {
     let cluster = Cluster::closed(1).await;
     cluster.administer(&["balance", "unit", "EUR", "--decimals", "2"]);
-    let (ana, ben) = (Person::new(), Person::new());
-    let (first, second) = (cluster.invite_person(&["ana"]), cluster.invite_person(&["ben"]));
+    let (ana, first) = (Person::new(), cluster.invite_person(&["ana"]));
     said(&mut ana.owner(&["join", &first, "--run", "sha256", "--yes", "--per-cpu-hour", "2EUR"]), 0);
     // A worker declares prices in a currency a moment after it has joined, because it must learn the decimals.
-    until(secs(60), "the second owner sees the price of the first", async || {
-        let joined = said(&mut ben.owner(&["join", &second, "--run", "sha256", "--yes", "--overwrite"]), 0);
+    // Only an unused invitation shows prices, so each try is another person's.
+    let mut tries = 0;
+    until(secs(60), "a later owner sees the price of the first", async || {
+        tries += 1;
+        let (ben, line) = (Person::new(), cluster.invite_person(&[&format!("ben{tries}")]));
+        let joined = said(&mut ben.owner(&["join", &line, "--run", "sha256", "--yes"]), 0);
         joined.contains("Other workers ask 2.00 EUR").then_some(())
     })
     .await;
