@@ -44,8 +44,11 @@ pub const OFFERS: u32 = 6;
 /// the lists of [batches](super::batches), maps of [calls](super::calls), and the rules from [`Rule::SetTakesBack`] on.
 pub const PEOPLE: u32 = 7;
 
+/// Adds the jobs of `ciro run`, jobs that are not resumable, and the rules from [`Rule::AnyVariable`] on.
+pub const RUNS: u32 = 8;
+
 /// The newest level that this build knows.
-pub const NEWEST: u32 = PEOPLE;
+pub const NEWEST: u32 = RUNS;
 
 /// The rules that hold from some level on. Code asks [`State::follows`](crate::State::follows) for them by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +101,8 @@ pub enum Rule {
     PayoutsLandFirst,
     /// When a cluster is closed, the workers of people who were removed are not admitted.
     RemovedStayOut,
+    /// A job type that runs clients' code may accept every variable.
+    AnyVariable,
 }
 
 impl Rule {
@@ -111,6 +116,7 @@ impl Rule {
             Self::LargerContext => OFFERS,
             Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => PEOPLE,
             Self::RemovedStayOut => PEOPLE,
+            Self::AnyVariable => RUNS,
         }
     }
 }

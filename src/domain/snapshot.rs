@@ -47,7 +47,7 @@ use super::chain::{
 };
 use super::cow_map::Map;
 use super::fair_queueing::{ClientShares, Flow};
-use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET, OFFERS, PEOPLE};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET, OFFERS, PEOPLE, RUNS};
 use super::files::Files;
 use super::idempotency_keys::{IdempotencyKeys, Key};
 use super::ids::{Digest, JobId, WorkerId};
@@ -85,8 +85,11 @@ const BILLS_VERSION: u32 = 15;
 /// The format since [`OFFERS`]: more extensions, the books, tickets and replaced jobs.
 const OFFERS_VERSION: u32 = 16;
 
-/// The format since [`PEOPLE`], and the newest that this build reads: bound clients, repairs, and lists of batches.
-pub const FORMAT: u32 = 17;
+/// The format since [`PEOPLE`]: bound clients, repairs, and lists of batches.
+const PEOPLE_VERSION: u32 = 17;
+
+/// The format since [`RUNS`], and the newest that this build reads: more extensions.
+pub const FORMAT: u32 = 18;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -184,7 +187,7 @@ impl State {
             access::write_tickets(&self.access, &mut writer)?;
             batches::write_marks(&self.batches, &mut writer)?;
         }
-        if self.format() >= FORMAT {
+        if self.format() >= PEOPLE_VERSION {
             people::write(&self.ledger, &mut writer)?;
             batches::write_lists(&self.batches, &mut writer)?;
         }
@@ -194,7 +197,8 @@ impl State {
     /// The format for this state's feature level.
     pub fn format(&self) -> u32 {
         match self.level {
-            PEOPLE.. => FORMAT,
+            RUNS.. => FORMAT,
+            PEOPLE => PEOPLE_VERSION,
             OFFERS => OFFERS_VERSION,
             BILLS => BILLS_VERSION,
             MARKET => MARKET_VERSION,
@@ -383,7 +387,7 @@ fn read_from_level_5<R: Read>(
 
 fn read_last<R: Read>(mut reader: Reader<'_, R>, layout: u32, ledger: &mut Ledger) -> Result<Batches, Error> {
     let mut batches = if layout >= OFFERS_VERSION { batches::read_marks(&mut reader)? } else { Default::default() };
-    if layout >= FORMAT {
+    if layout >= PEOPLE_VERSION {
         people::read(&mut reader, ledger)?;
         batches::read_lists(&mut reader, &mut batches)?;
     }
