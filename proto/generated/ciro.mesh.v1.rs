@@ -260,6 +260,41 @@ pub struct Heartbeat {
     /// as in Bids
     #[prost(fixed64, tag = "20")]
     pub reach: u64,
+    /// absent from workers of version 0.6.0 and earlier
+    #[prost(message, optional, tag = "21")]
+    pub terms: ::core::option::Option<WorkerTerms>,
+}
+/// What clients may know of a worker before they submit, beyond its registration. It is only shown: the bids decide.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WorkerTerms {
+    /// the most bytes of one job's stored files
+    #[prost(uint64, tag = "1")]
+    pub cache_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub checkpoint_bytes: u64,
+    #[prost(uint32, tag = "3")]
+    pub busy_percent: u32,
+    /// absent unless its hours limit a job with checkpoints now; 0 outside its hours
+    #[prost(uint32, optional, tag = "4")]
+    pub secs_left: ::core::option::Option<u32>,
+    /// as many as fit into 2 KiB
+    #[prost(message, repeated, tag = "5")]
+    pub types: ::prost::alloc::vec::Vec<TypeTerms>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TypeTerms {
+    #[prost(string, tag = "1")]
+    pub r#type: ::prost::alloc::string::String,
+    /// the longest timeout of a job with checkpoints that it would ever take
+    #[prost(uint32, tag = "2")]
+    pub max_run_secs: u32,
+    /// of a bid, beside the hourly prices; absent until it knows the cluster's currency
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub fixed_price: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "4")]
+    pub has_network: bool,
+    #[prost(enumeration = "Returns", tag = "5")]
+    pub returns: i32,
 }
 /// Member to member, at feature level 4: heartbeats that only the sender has received.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -738,6 +773,9 @@ pub struct Assignment {
     /// from feature level 5 on
     #[prost(message, optional, tag = "35")]
     pub pay_terms: ::core::option::Option<PayTerms>,
+    /// the job is a run: it has the field run
+    #[prost(bool, tag = "36")]
+    pub is_run: bool,
 }
 /// What the cluster has taken from the worker's registration. If that is outdated, as after a restore, the worker
 /// refuses the attempt as not_ready, and registers again.
@@ -967,4 +1005,37 @@ pub struct FileReply {
     /// to save: the reason, for people
     #[prost(string, tag = "8")]
     pub detail: ::prost::alloc::string::String,
+}
+/// What the result of a job type is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Returns {
+    Unknown = 0,
+    Stdout = 1,
+    File = 2,
+    Directory = 3,
+}
+impl Returns {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "RETURNS_UNKNOWN",
+            Self::Stdout => "RETURNS_STDOUT",
+            Self::File => "RETURNS_FILE",
+            Self::Directory => "RETURNS_DIRECTORY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RETURNS_UNKNOWN" => Some(Self::Unknown),
+            "RETURNS_STDOUT" => Some(Self::Stdout),
+            "RETURNS_FILE" => Some(Self::File),
+            "RETURNS_DIRECTORY" => Some(Self::Directory),
+            _ => None,
+        }
+    }
 }

@@ -249,6 +249,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         wait_ms: *wait_ms,
         priority: job.spec.priority.into(),
         may_repeat: job.may_wait(),
+        is_run: false,
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
         model_path: job.spec.model().map_or("", |request| request.path.as_str()).to_owned(),
 
