@@ -270,15 +270,13 @@ pub struct WorkerTerms {
     /// the most bytes of one job's stored files
     #[prost(uint64, tag = "1")]
     pub cache_bytes: u64,
-    #[prost(uint64, tag = "2")]
-    pub checkpoint_bytes: u64,
-    #[prost(uint32, tag = "3")]
+    #[prost(uint32, tag = "2")]
     pub busy_percent: u32,
     /// absent unless its hours limit a job with checkpoints now; 0 outside its hours
-    #[prost(uint32, optional, tag = "4")]
+    #[prost(uint32, optional, tag = "3")]
     pub secs_left: ::core::option::Option<u32>,
     /// as many as fit into 2 KiB
-    #[prost(message, repeated, tag = "5")]
+    #[prost(message, repeated, tag = "4")]
     pub types: ::prost::alloc::vec::Vec<TypeTerms>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -295,6 +293,9 @@ pub struct TypeTerms {
     pub has_network: bool,
     #[prost(enumeration = "Returns", tag = "5")]
     pub returns: i32,
+    /// of the largest checkpoint that it saves
+    #[prost(uint64, tag = "6")]
+    pub checkpoint_bytes: u64,
 }
 /// Member to member, at feature level 4: heartbeats that only the sender has received.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -538,6 +539,9 @@ pub struct Register {
     pub location: ::core::option::Option<super::super::job::v1::Location>,
     #[prost(string, tag = "3")]
     pub version: ::prost::alloc::string::String,
+    /// the latest one, encoded, so that the worker's terms are known as soon as it is listed
+    #[prost(bytes = "bytes", tag = "4")]
+    pub heartbeat: ::prost::bytes::Bytes,
 }
 /// Shows an invitation, so that a closed cluster admits this worker. Sent only after a registration was refused with
 /// worker_not_admitted: coordinators that do not know this message never refuse so.

@@ -9,6 +9,7 @@ pub mod heartbeats;
 pub mod process_history;
 pub mod progress;
 pub mod refusals;
+pub mod terms;
 pub mod unavailable;
 pub mod unplaced;
 mod unreachable;

@@ -9,6 +9,7 @@ mod coordinator_gossip;
 mod coordinator_requests;
 mod pay;
 mod room;
+mod terms;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -395,6 +396,7 @@ impl Agent {
         self.parts.monitor.activity.lock().unavailable = self.broken_types();
         let mut heartbeat = self.heartbeat_timer.beat(clock::instant(), status);
         heartbeat.reach = self.reach();
+        heartbeat.terms = Some(self.terms());
         heartbeat.rests = heartbeat.running.is_empty() && !heartbeat.stopping && self.parts.coordinators.is_crowd();
         if heartbeat.rests {
             self.heartbeat_timer.rest(clock::instant());

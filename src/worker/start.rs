@@ -350,7 +350,9 @@ impl Resources {
         let coordinator_client =
             CoordinatorClient { mesh: mesh.clone(), coordinators: coordinators.clone(), tasks: tasks.clone() };
         let registration = watch::Sender::new(Registration::Unregistered);
+        let (sent_heartbeat, heartbeat) = watch::channel(bytes::Bytes::new());
         let registrar = Registrar {
+            heartbeat,
             coordinator_client: coordinator_client.clone(),
             register: register.subscribe(),
             invitation: settings.invitation,
@@ -397,7 +399,7 @@ impl Resources {
         let registered = registration.subscribe();
         let parts = Parts {
             monitor: self.monitor,
-            heartbeats: HeartbeatSender::start(coordinator_client.clone()),
+            heartbeats: HeartbeatSender::start(coordinator_client.clone(), sent_heartbeat),
             running_attempts,
             attempt_runner,
             coordinators,

@@ -84,7 +84,15 @@ pub async fn serve(
             None => {
                 // A node that is still starting knows the feature level and the members only after this.
                 let reply = match client.reach_level(EXTENSIONS, COMMIT_LIMIT).await {
-                    Ok(level) => take_register(client, parse_register(worker, register, level)?).await,
+                    Ok(level) => {
+                        let heartbeat = register.heartbeat.clone();
+                        let command = parse_register(worker, register, level)?;
+                        // Members of the first versions take no heartbeats from each other.
+                        if level >= MARKET && !heartbeat.is_empty() {
+                            take_heartbeat(heartbeat);
+                        }
+                        take_register(client, command).await
+                    }
                     Err(error) => undecided(&error),
                 };
                 proto::WorkerReply { coordinators: coordinators(), ..reply }

@@ -1,15 +1,19 @@
 //! `GET /job-types`: the types of jobs that workers run. Every caller may ask, so the answer names no worker.
 
+mod offers;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_base::soft_state::Heartbeats;
+use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
+use ciro_base::wire::proto::mesh::v1::{Returns, TypeTerms};
 use ciro_domain::State;
-use ciro_domain::worker::WorkerState;
+use ciro_domain::worker::{Capabilities, Worker, WorkerState};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use self::offers::{Credibility, OFFERS_MAX, Offers, WorkerOffer};
 use crate::access::Need;
 use crate::problem::Problem;
 use crate::request::Request;
@@ -20,6 +24,9 @@ use crate::{Api, respond};
 const TYPES_MAX: usize = 1_000;
 const NAMES_MAX: usize = 16;
 
+/// Offers in an answer, beyond which each further type has only one.
+const ALL_OFFERS_MAX: usize = 2_048;
+
 pub(super) fn route() -> Route {
     Route::get(Need::Token, "/job-types", "List the job types that workers run", list)
         .fresh()
@@ -27,18 +34,22 @@ pub(super) fn route() -> Route {
 }
 
 #[derive(Serialize, ToSchema)]
-struct JobTypes {
-    job_types: Vec<JobType>,
-    /// Number of types that are left out, because 1 000 others have more workers.
+struct JobTypes<'a> {
+    job_types: Vec<JobType<'a>>,
+    /// Number of types that are left out, because 1 000 others have trusted workers or more workers.
     omitted: usize,
     applied_index: u64,
     /// The cluster's feature level, which decides the fields that a job may have.
     feature_level: u32,
+    /// Only admitted workers take part.
+    closed: bool,
+    /// The largest file that the cluster stores.
+    max_file_bytes: u64,
 }
 
 #[derive(Default, Serialize, ToSchema)]
-struct JobType {
-    r#type: String,
+struct JobType<'a> {
+    r#type: &'a str,
     workers: usize,
     /// The workers that take jobs of this type, busy or not. The others drain, are unhealthy, have paused the type, or
     /// wait for its server.
@@ -52,6 +63,21 @@ struct JobType {
     images: BTreeSet<String>,
     /// Variables that at least one of the workers lets clients set, at most 16.
     env: BTreeSet<String>,
+    /// At least one of the workers gives jobs of this type a network.
+    network: bool,
+    /// The result is `stdout`, a `file` or a `directory`; an image returns its directory only to a job with `outputs`.
+    /// Null if the workers differ, or one of them does not tell it.
+    returns: Option<&'a str>,
+    /// At most 64. Some are left out if their `workers` add up to less than those of the type.
+    offers: Vec<WorkerOffer<'a>>,
+}
+
+/// A type while its workers are counted.
+#[derive(Default)]
+struct Tally<'a> {
+    job_type: JobType<'a>,
+    offers: Offers<'a>,
+    has_trusted_worker: bool,
 }
 
 async fn list(api: Api, _: Request) -> Result<Response, Problem> {
@@ -59,36 +85,90 @@ async fn list(api: Api, _: Request) -> Result<Response, Problem> {
     api.run_blocking(move || respond::json(&job_types(&view, &heartbeats))).await?
 }
 
-fn job_types(state: &State, heartbeats: &Heartbeats) -> JobTypes {
-    let mut types: BTreeMap<&str, JobType> = BTreeMap::new();
+fn job_types<'a>(state: &'a State, heartbeats: &Heartbeats) -> JobTypes<'a> {
+    let mut types = BTreeMap::new();
     for worker in state.workers() {
-        let (worker_state, has) = (state.worker_state(worker), &worker.capabilities);
-        if matches!(worker_state, WorkerState::Offline | WorkerState::Banned) {
-            continue;
-        }
-        let takes_jobs = matches!(worker_state, WorkerState::Online | WorkerState::Busy);
-        for kind in has.job_types.iter().collect::<BTreeSet<_>>() {
-            let job_type = types.entry(kind).or_insert_with(|| JobType { r#type: kind.clone(), ..JobType::default() });
-            job_type.workers += 1;
-            let room = NAMES_MAX.saturating_sub(job_type.input_schemes.len());
-            job_type.input_schemes.extend(has.input_schemes.iter().take(room).cloned());
-            let images = has.accepted_inputs().iter().filter(|of| of.kind == *kind).flat_map(|of| &of.images);
-            let room = NAMES_MAX.saturating_sub(job_type.images.len());
-            job_type.images.extend(images.take(room).cloned());
-            let env = has.accepted_inputs().iter().filter(|of| of.kind == *kind).flat_map(|of| &of.env);
-            let room = NAMES_MAX.saturating_sub(job_type.env.len());
-            job_type.env.extend(env.take(room).cloned());
-            if takes_jobs && heartbeats.unavailable(worker.id, |it| it.kind == *kind).is_none() {
-                job_type.ready_workers += 1;
-                job_type.slots += u64::from(has.max_parallel_jobs);
-                job_type.free_slots += u64::from(state.free_slots(worker));
-            }
+        count_worker(state, worker, heartbeats.get(worker.id).as_ref(), &mut types);
+    }
+    let mut tallies: Vec<Tally<'_>> = types.into_values().collect();
+    let omitted = tallies.len().saturating_sub(TYPES_MAX);
+    tallies.sort_by_key(|tally| Reverse((tally.has_trusted_worker, tally.job_type.workers)));
+    let mut job_types = Vec::new();
+    let mut offers_left = ALL_OFFERS_MAX;
+    for tally in tallies.into_iter().take(TYPES_MAX) {
+        let offers = tally.offers.choose(offers_left.clamp(1, OFFERS_MAX));
+        offers_left = offers_left.saturating_sub(offers.len());
+        job_types.push(JobType { offers, ..tally.job_type });
+    }
+    job_types.sort_by_key(|job_type| job_type.r#type);
+    JobTypes {
+        job_types,
+        omitted,
+        applied_index: state.applied(),
+        feature_level: state.level(),
+        closed: state.access().is_closed(),
+        max_file_bytes: state.files().quotas().file_bytes,
+    }
+}
+
+fn count_worker<'a>(
+    state: &State,
+    worker: &'a Worker,
+    heard: Option<&LastHeartbeat>,
+    types: &mut BTreeMap<&'a str, Tally<'a>>,
+) {
+    let worker_state = state.worker_state(worker);
+    if matches!(worker_state, WorkerState::Offline | WorkerState::Banned) {
+        return;
+    }
+    let takes_jobs = matches!(worker_state, WorkerState::Online | WorkerState::Busy);
+    let has = &worker.capabilities;
+    let terms = heard.and_then(|heard| heard.terms.as_deref());
+    let age_secs = heard.map_or(0, |heard| u32::try_from(heard.instant.elapsed().as_secs()).unwrap_or(u32::MAX));
+    let offer = WorkerOffer::of_worker(worker, terms, age_secs);
+    for kind in has.job_types.iter().collect::<BTreeSet<_>>() {
+        let of_type = terms.and_then(|terms| terms.types.iter().find(|of| of.r#type == *kind));
+        let is_ready = takes_jobs && heard.is_none_or(|heard| heard.unavailable.iter().all(|it| it.kind != *kind));
+        let tally = types.entry(kind).or_default();
+        tally.job_type.add(has, kind, of_type);
+        tally.offers.add(offer.for_type(has, kind, of_type, is_ready), Credibility::of(worker));
+        tally.has_trusted_worker |= worker.standing.is_trusted;
+        if is_ready {
+            tally.job_type.ready_workers += 1;
+            tally.job_type.slots += u64::from(has.max_parallel_jobs);
+            tally.job_type.free_slots += u64::from(state.free_slots(worker));
         }
     }
-    let mut job_types: Vec<JobType> = types.into_values().collect();
-    let omitted = job_types.len().saturating_sub(TYPES_MAX);
-    job_types.sort_by_key(|job_type| Reverse(job_type.workers));
-    job_types.truncate(TYPES_MAX);
-    job_types.sort_by(|a, b| a.r#type.cmp(&b.r#type));
-    JobTypes { job_types, omitted, applied_index: state.applied(), feature_level: state.level() }
+}
+
+impl<'a> JobType<'a> {
+    fn add(&mut self, has: &Capabilities, kind: &'a str, terms: Option<&TypeTerms>) {
+        let accepted = has.accepted_inputs().iter().find(|accepted| accepted.kind == kind);
+        let returns = terms.and_then(returns);
+        self.r#type = kind;
+        self.workers += 1;
+        self.returns = returns.filter(|_| self.workers == 1 || self.returns == returns);
+        // Of an older worker it is only known that a command has the network.
+        let is_command = accepted.is_some_and(|accepted| accepted.images.is_empty());
+        self.network |= terms.map_or(is_command, |terms| terms.has_network);
+        add_names(&mut self.input_schemes, &has.input_schemes);
+        if let Some(accepted) = accepted {
+            add_names(&mut self.images, &accepted.images);
+            add_names(&mut self.env, &accepted.env);
+        }
+    }
+}
+
+fn add_names(names: &mut BTreeSet<String>, more: &[String]) {
+    let room = NAMES_MAX.saturating_sub(names.len());
+    names.extend(more.iter().take(room).cloned());
+}
+
+fn returns(terms: &TypeTerms) -> Option<&'static str> {
+    match terms.returns() {
+        Returns::Unknown => None,
+        Returns::Stdout => Some("stdout"),
+        Returns::File => Some("file"),
+        Returns::Directory => Some("directory"),
+    }
 }

@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 use super::progress::{self, Progress};
-use super::{ProcessHistory, UnavailableType};
+use super::{ProcessHistory, UnavailableType, terms};
 use crate::wire;
 use crate::wire::proto::mesh::v1 as proto;
 
@@ -82,6 +82,8 @@ pub struct LastHeartbeat {
     pub unavailable: Vec<UnavailableType>,
     /// The worker is idle, and may be silent for [`REST_TOLERATED`].
     pub rests: bool,
+    /// `None`: an older worker.
+    pub terms: Option<Arc<proto::WorkerTerms>>,
 }
 
 impl LastHeartbeat {
@@ -112,6 +114,7 @@ impl LastHeartbeat {
             paused: from.paused,
             cannot_run: from.cannot_run,
             unavailable: UnavailableType::from_proto(from.unavailable),
+            terms: from.terms.map(terms::bounded).map(Arc::new),
         })
     }
 

@@ -198,6 +198,7 @@ impl World {
             rests: false,
             cannot_run: false,
             unavailable: vec![],
+            terms: None,
         }
     }
 

@@ -61,8 +61,8 @@ impl Agent {
         self.settings.set_prices(currency.as_ref());
         self.parts.monitor.gate.lock().has_prices = self.settings.price_list.problem(currency.as_ref()).is_none();
         self.declare_models();
+        self.send_heartbeat();
         self.parts.register.send_replace(register(&self.settings));
-        self.changed();
     }
 
     /// The answer to an announcement, if the leader waits for one, and this worker's price for each job.

@@ -52,6 +52,12 @@ impl Rates {
         Some(self.under_load(Price(idle), load_permille).max(self.least))
     }
 
+    /// What an idle worker asks beside the hourly prices, for a job without input.
+    pub fn fixed_price(&self, base: Price, expected_ms: Option<u32>) -> Price {
+        let time = share(self.per_second, expected_ms.unwrap_or(self.assumed_ms).into(), 1_000);
+        Price(base.0.saturating_add(time)).max(self.least)
+    }
+
     /// The price of a request whose most tokens cost `limits`. It replaces all other prices.
     pub fn price_of_tokens(&self, limits: Price, job: &OpenJob, load_permille: u32) -> Option<Price> {
         (!self.refuses(job)).then(|| self.under_load(limits, load_permille))

@@ -21,17 +21,20 @@ pub(crate) struct HeartbeatSender {
     client: CoordinatorClient,
     /// The heartbeat, and whether the worker is idle.
     latest: watch::Sender<(Bytes, bool)>,
+    /// The last heartbeat, whichever way it took. A registration carries it.
+    sent: watch::Sender<Bytes>,
 }
 
 impl HeartbeatSender {
-    pub fn start(client: CoordinatorClient) -> Self {
+    pub fn start(client: CoordinatorClient, sent: watch::Sender<Bytes>) -> Self {
         let (latest, changes) = watch::channel((Bytes::new(), false));
         client.tasks.spawn_until_stopped("heartbeats", send_directly(client.clone(), changes));
-        Self { client, latest }
+        Self { client, latest, sent }
     }
 
     pub fn send(&self, heartbeat: &Heartbeat) {
         let body = wire::encode(heartbeat);
+        self.sent.send_replace(body.clone());
         // The leader must know at once that a worker stops.
         if self.client.coordinators.is_crowd() && !heartbeat.stopping && body.len() <= DIRECT_BYTES_MAX {
             self.latest.send_replace((body, heartbeat.rests));

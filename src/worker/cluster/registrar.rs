@@ -55,6 +55,8 @@ pub(crate) enum Registration {
 pub(crate) struct Registrar {
     pub coordinator_client: CoordinatorClient,
     pub register: watch::Receiver<Register>,
+    /// The last heartbeat, encoded.
+    pub heartbeat: watch::Receiver<Bytes>,
     /// Shown once.
     pub invitation: Option<WorkerInvitation>,
     pub worker: WorkerId,
@@ -76,6 +78,7 @@ pub(crate) fn register(settings: &Settings) -> Register {
         capabilities: Some(wire::capabilities_to_proto(&settings.capabilities)),
         location: Some(wire::location_to_proto(&settings.location)),
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        heartbeat: Bytes::new(),
     }
 }
 
@@ -98,8 +101,8 @@ impl Registrar {
         }
     }
 
-    fn request(&self) -> Body {
-        Body::Register(self.register.borrow().clone())
+    fn request(&self, heartbeat: Bytes) -> Body {
+        Body::Register(Register { heartbeat, ..self.register.borrow().clone() })
     }
 
     /// Repeats the registration, so that a cluster whose feature level was raised stores what it left out before. An
@@ -107,7 +110,7 @@ impl Registrar {
     async fn refresh(&self) {
         loop {
             tokio::time::sleep(REFRESH_INTERVAL).await;
-            match self.coordinator_client.ask(self.request(), 1).await {
+            match self.coordinator_client.ask(self.request(Bytes::new()), 1).await {
                 Ok(items) if items.iter().all(|item| item.accepted) => {}
                 Ok(_) => return,
                 Err(error) => debug!(%error, "registration not repeated"),
@@ -120,7 +123,8 @@ impl Registrar {
         let mut backoff = backoff();
         let (mut warned, mut times_refused) = (false, 0);
         loop {
-            match self.coordinator_client.ask(self.request(), 1).await {
+            let heartbeat = self.heartbeat.borrow().clone();
+            match self.coordinator_client.ask(self.request(heartbeat), 1).await {
                 Ok(items) => match items.into_iter().next() {
                     Some(item) if item.code == NOT_ADMITTED => {
                         self.registration.send_replace(Registration::Refused);

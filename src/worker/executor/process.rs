@@ -84,7 +84,7 @@ impl Program {
     }
 
     /// The name of the file or directory with the result. `None`: the result is standard output.
-    pub(super) fn result_name(&self) -> Option<&'static str> {
+    pub(crate) fn result_name(&self) -> Option<&'static str> {
         [(OUTPUTS, "outputs"), (OUTPUT, "output")]
             .into_iter()
             .find(|(mark, _)| self.mentions(mark))

@@ -17,6 +17,8 @@ pub(crate) const MINUTE_MS: u64 = 60_000;
 pub struct Hours {
     ranges: Vec<Range<u32>>,
     warnings: Vec<String>,
+    /// The minutes of the longest time without a break. `None` if there is no break.
+    longest: Option<u32>,
 }
 
 /// A time that is either all within the hours or all outside them.
@@ -38,7 +40,23 @@ impl Hours {
             all.extend(ranges(entry).ok_or_else(|| format!("{entry:?} is not valid: {expected}"))?);
         }
         let unknown_zone = zone().err().filter(|_| !all.is_empty());
-        Ok(Self { ranges: all, warnings: doubts(entries).chain(unknown_zone).collect() })
+        let hours = Self { ranges: all, warnings: doubts(entries).chain(unknown_zone).collect(), longest: None };
+        Ok(Self { longest: hours.longest_stretch(), ..hours })
+    }
+
+    /// The longest timeout that ever fits into the hours, with a minute in which to bid for it.
+    pub(crate) fn longest_secs(&self) -> Option<u32> {
+        self.longest.map(|minutes| minutes.saturating_sub(1) * 60)
+    }
+
+    fn longest_stretch(&self) -> Option<u32> {
+        if self.ranges.is_empty() {
+            return None;
+        }
+        let closed = (0..WEEK_MINUTES).find(|minute| !self.contains(*minute))?;
+        let week: Vec<bool> = (closed..closed + WEEK_MINUTES).map(|at| self.contains(at % WEEK_MINUTES)).collect();
+        let longest = week.split(|is_open| !is_open).map(<[bool]>::len).max()?;
+        u32::try_from(longest).ok()
     }
 
     /// The entries that are valid, and probably mean something else than their owner thinks.
@@ -204,6 +222,17 @@ mod tests {
         assert_eq!(at(entries, 4 * 24 + 18), (true, Some(54)));
         assert_eq!(at("sun 22-6", 1), (true, Some(5)));
         assert_eq!(at("wed-tue", 1), (true, None));
+    }
+
+    #[test]
+    fn the_longest_timeout_follows_the_longest_stretch_also_across_the_end_of_the_week() {
+        let longest = |entries: &[&str]| {
+            let entries: Vec<String> = entries.iter().map(|entry| (*entry).to_owned()).collect();
+            Hours::parse(&entries).unwrap().longest_secs()
+        };
+        assert_eq!(longest(&["mon-fri 22-6"]), Some(8 * 3_600 - 60));
+        assert_eq!(longest(&["wed 8-12", "sun", "mon 0-6"]), Some(30 * 3_600 - 60));
+        assert_eq!([longest(&[]), longest(&["mon-sun"])], [None, None]);
     }
 
     #[test]

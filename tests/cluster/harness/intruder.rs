@@ -70,7 +70,12 @@ impl Intruder {
             ..Default::default()
         };
         let location = Some(job_proto::Location::default());
-        let register = proto::Register { capabilities: Some(capabilities), location, version: "evil".to_owned() };
+        let register = proto::Register {
+            capabilities: Some(capabilities),
+            location,
+            version: "evil".to_owned(),
+            ..Default::default()
+        };
         self.say(node, Body::Register(register)).await
     }
 

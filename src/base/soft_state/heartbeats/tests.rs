@@ -26,6 +26,7 @@ fn heard(instant: Instant, started: u64, seq: u64) -> LastHeartbeat {
         paused: false,
         cannot_run: false,
         unavailable: vec![],
+        terms: None,
     }
 }
 
