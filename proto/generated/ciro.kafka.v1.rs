@@ -133,6 +133,19 @@ pub struct Job {
     /// keep the process for the next such job; feature level 6
     #[prost(uint32, optional, tag = "43")]
     pub keep_warm_secs: ::core::option::Option<u32>,
+    /// false: no attempt follows a checkpoint; feature level 8
+    #[prost(bool, optional, tag = "44")]
+    pub resumable: ::core::option::Option<bool>,
+    /// makes the job a run; feature level 8
+    #[prost(message, optional, tag = "45")]
+    pub run: ::core::option::Option<RunLabels>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RunLabels {
+    #[prost(string, optional, tag = "1")]
+    pub project: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "2")]
+    pub command: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// The most tokens that a request to a model pays for, and how long its client waits for a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

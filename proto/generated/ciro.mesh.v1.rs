@@ -780,6 +780,9 @@ pub struct Assignment {
     /// the job is a run: it has the field run
     #[prost(bool, tag = "36")]
     pub is_run: bool,
+    /// a checkpoint of any size may have parts; from feature level 8 on
+    #[prost(bool, tag = "37")]
+    pub takes_small_parts: bool,
 }
 /// What the cluster has taken from the worker's registration. If that is outdated, as after a restore, the worker
 /// refuses the attempt as not_ready, and registers again.
@@ -935,7 +938,7 @@ pub struct SaveCheckpoint {
     pub used_ms: u64,
     /// The rest needs feature level 5.
     ///
-    /// of a file above the limit, in order; the receiver copies those that it lacks
+    /// in order; the receiver copies those that it lacks
     #[prost(message, repeated, tag = "5")]
     pub parts: ::prost::alloc::vec::Vec<super::super::job::v1::FileRef>,
     /// the files that the checkpoint lacks, or has in an earlier version
@@ -947,6 +950,14 @@ pub struct SaveCheckpoint {
     /// in place of a file: why this save was given up, and what helps
     #[prost(string, tag = "8")]
     pub failure: ::prost::alloc::string::String,
+    /// These come with a failure, and only for a run.
+    ///
+    /// no save of the attempt follows
+    #[prost(bool, tag = "9")]
+    pub is_last: bool,
+    /// the last save's archive, which the worker has among its outputs
+    #[prost(message, optional, tag = "10")]
+    pub kept: ::core::option::Option<super::super::job::v1::FileRef>,
 }
 /// A part of a client's upload, for the member at which the upload began. Needs feature level 4.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

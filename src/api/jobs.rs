@@ -36,6 +36,7 @@ mod result_body;
 mod results;
 mod runs;
 mod secrets;
+mod status_body;
 mod submission;
 mod submit;
 mod summary;
@@ -228,6 +229,29 @@ fn output() -> Route {
         ])
 }
 
+fn kept() -> Route {
+    let bytes = || vec![("application/octet-stream", serde_json::json!({"type": "string", "format": "binary"}))];
+    Route::get(Need::SeeJobs, "/jobs/{id}/kept", "Download a run's last save from its worker", output::get_kept)
+        .header(RANGE)
+        .header(IF_NONE_MATCH)
+        .header(IF_RANGE)
+        .fresh()
+        .answers_raw(200, "The tar archive of save_failure.kept. Only the job's client gets it", bytes())
+        .answers_raw(206, "The requested part. It is not verified", bytes())
+        .answers_raw(304, "The client's copy is current", vec![])
+        .problems(&[
+            Code::UnknownJob,
+            Code::UnknownFile,
+            Code::RangeBeyond,
+            Code::OutputGone,
+            Code::OutputDamaged,
+            Code::OutputUnreachable,
+            Code::ArchiveDamaged,
+            Code::HistoryUnavailable,
+            Code::Overloaded,
+        ])
+}
+
 fn parts() -> Vec<Route> {
     vec![
         Route::get(Need::SeeJobs, "/jobs/{id}", "Get all fields of a job", read::get)
@@ -248,7 +272,7 @@ fn parts() -> Vec<Route> {
             ]),
         Route::get(Need::SeeJobs, "/jobs/{id}/status", "Get the current state of a job", read::status)
             .fresh()
-            .answers::<body::JobStatus>(200, "State, attempt, worker, progress and lease")
+            .answers::<status_body::JobStatus>(200, "State, attempt, worker, progress and lease")
             .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
         Route::get(Need::SeeJobs, "/jobs/{id}/result", "Get the result of a completed job", read::result)
             .fresh()
@@ -264,6 +288,7 @@ fn parts() -> Vec<Route> {
         .answers::<receipt::SignedReceipt>(200, "The job, its signed results, awards and payments, signed by this node")
         .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::ArchiveDamaged]),
         output(),
+        kept(),
         logs::route(),
         pipeline::route(),
         submission::route(),

@@ -63,7 +63,7 @@ pub const KEEPS_FAILING: &str = "keeps_failing";
 pub const APPRAISE: &str = "appraise";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 10] = [
+pub const FEATURES: [&str; 11] = [
     "logs",
     APPRAISE,
     ciro_domain::resources::FEATURE,
@@ -74,6 +74,7 @@ pub const FEATURES: [&str; 10] = [
     ciro_domain::checkpoints::GRACE,
     ciro_domain::files::shared::FEATURE,
     ciro_domain::files::shared::URIS,
+    ciro_domain::project_run::FEATURE,
 ];
 
 /// Most jobs in one announcement. If there are more, those first in the queue are announced.

@@ -14,6 +14,6 @@ mod stage;
 #[cfg(test)]
 mod tests;
 
-pub use self::list::restore;
+pub use self::list::{is_checkpoint, restore};
 pub use self::packed::Packed;
 pub use self::stage::{Listing, Stage, Writing};

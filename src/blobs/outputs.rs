@@ -4,8 +4,10 @@
 //!
 //! * Nothing outside the directory is read or looked up. A link that stays inside becomes a copy of its target.
 //! * Copies get only the room that all other entries leave.
-//! * If anything is left out, the archive has a file that names it: [`NOTICE`].
+//! * If anything is left out that is not [`Omitted`], the archive has a file that names it: [`NOTICE`].
 //! * Equal trees give equal archives, wherever they lie.
+
+mod omitted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -13,6 +15,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Component, Path, PathBuf};
 
+use self::omitted::Filter;
+pub use self::omitted::Omitted;
 use super::archive::{self, Content, ENTRIES_MAX, Entries, Error, PATH_MAX, at};
 
 pub const NOTICE: &str = "ciro-left-out.txt";
@@ -40,6 +44,7 @@ pub struct Outputs<'a> {
     pub max_bytes: u64,
     /// Whether a file beyond `max_bytes` is left out. Otherwise it is an error.
     pub leaves_out_large: bool,
+    pub omitted: &'a Omitted,
 }
 
 /// What can be packed of a directory.
@@ -73,6 +78,7 @@ struct Turn {
 
 struct Walk<'a> {
     outputs: &'a Outputs<'a>,
+    filter: Filter<'a>,
     turns: BTreeSet<Turn>,
     tree: Tree,
     /// Entries that were looked at, and the bytes of the archive so far.
@@ -108,9 +114,17 @@ impl Outputs<'_> {
 
     fn walk(&self) -> Result<Walk<'_>, Error> {
         let root = Turn { is_copy: false, entries: 0, name: PathBuf::new(), source: PathBuf::new(), is_link: false };
-        let (turns, tree) = ([root].into(), Tree::default());
-        let mut walk =
-            Walk { outputs: self, turns, tree, seen: 0, bytes: RESERVED_BYTES, notice: String::new(), left_out: 0 };
+        let (turns, tree, filter) = ([root].into(), Tree::default(), Filter::new(self.omitted, self.root));
+        let mut walk = Walk {
+            outputs: self,
+            filter,
+            turns,
+            tree,
+            seen: 0,
+            bytes: RESERVED_BYTES,
+            notice: String::new(),
+            left_out: 0,
+        };
         while let Some(turn) = walk.turns.pop_first() {
             let done = if turn.is_link { walk.copy(&turn) } else { walk.list(&turn) };
             walk.unless_unreadable(&turn.name, done).map_err(at(&turn.name))?;
@@ -120,11 +134,16 @@ impl Outputs<'_> {
 
     /// The target of a link below the root, as the job would have found it. `None` unless it is below the root too.
     fn resolve(&self, link: &Path) -> Option<PathBuf> {
+        self.follow(link)?.strip_prefix(self.seen_as).ok().map(Path::to_owned)
+    }
+
+    /// The absolute path to which a link leads. The part of it that is outside the root is not resolved.
+    fn follow(&self, link: &Path) -> Option<PathBuf> {
         let (mut reached, mut rest) = (self.seen_as.to_owned(), link.to_owned());
         for _ in 0..STEPS_MAX {
             let mut parts = rest.components();
             match parts.next() {
-                None => return reached.strip_prefix(self.seen_as).ok().map(Path::to_owned),
+                None => return Some(reached),
                 Some(Component::ParentDir) => _ = reached.pop(),
                 Some(Component::CurDir) => {}
                 Some(part) => reached.push(part),
@@ -133,7 +152,8 @@ impl Outputs<'_> {
             if self.seen_as.starts_with(&reached) {
                 continue;
             }
-            let path = self.root.join(reached.strip_prefix(self.seen_as).ok()?);
+            let Ok(below) = reached.strip_prefix(self.seen_as) else { return Some(reached.join(rest)) };
+            let path = self.root.join(below);
             if path.symlink_metadata().ok()?.is_symlink() {
                 rest = path.read_link().ok()?.join(rest);
                 reached.pop();
@@ -146,7 +166,7 @@ impl Outputs<'_> {
 impl Walk<'_> {
     fn list(&mut self, directory: &Turn) -> io::Result<()> {
         // One entry is kept for the notice.
-        let (names, has_more) = first_names(&self.outputs.root.join(&directory.source), ENTRIES_MAX - 1 - self.seen)?;
+        let (names, has_more) = self.first_names(&directory.source, ENTRIES_MAX - 1 - self.seen)?;
         if has_more {
             self.leave_out(&directory.name.join("…"), TOO_MANY);
         }
@@ -159,13 +179,38 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// The first `most` names in a directory that are not omitted, and whether it has more.
+    fn first_names(&self, source: &Path, most: usize) -> io::Result<(BTreeSet<OsString>, bool)> {
+        let path = self.outputs.root.join(source);
+        let (entries, directory) = (fs::read_dir(&path)?, File::open(&path)?);
+        let wanted = entries.filter(|entry| !entry.as_ref().is_ok_and(|it| self.filter.omits(&directory, source, it)));
+        let (mut names, mut has_more) = (BTreeSet::new(), false);
+        for entry in wanted.take(if most == 0 { 1 } else { usize::MAX }) {
+            names.insert(entry?.file_name());
+            if names.len() > most {
+                names.pop_last();
+                has_more = true;
+            }
+        }
+        Ok((names, has_more))
+    }
+
     fn copy(&mut self, link: &Turn) -> io::Result<()> {
         let is_above = |target: &PathBuf| {
             let is_copied = |above| self.outputs.resolve(above).is_some_and(|source| source.starts_with(target));
             link.name.ancestors().skip(1).any(is_copied)
         };
         let target = self.outputs.resolve(&link.source);
-        if let Some(target) = target.clone().filter(|_| link.name == link.source) {
+        let is_omitted = match &target {
+            Some(target) => self.filter.hides(target),
+            None => self.outputs.follow(&link.source).is_some_and(|path| self.filter.is_shared(&path)),
+        };
+        if is_omitted {
+            return Ok(());
+        }
+        // A checkpoint lacks an unchanged file, so a link to one is saved as a file.
+        let is_saved = |it: &PathBuf| !self.filter.is_unchanged(it, || self.outputs.root.join(it).symlink_metadata());
+        if let Some(target) = target.clone().filter(|target| link.name == link.source && is_saved(target)) {
             self.tree.links.insert(link.name.clone(), target);
         }
         match target {
@@ -238,17 +283,4 @@ impl Walk<'_> {
         let name = names.find(|name| !self.tree.entries.contains_key(Path::new(name))).unwrap_or(NOTICE.to_owned());
         self.tree.entries.insert(name.into(), Content::Text(format!("{}{more}", self.notice)));
     }
-}
-
-/// The first `most` names in a directory, and whether it has more.
-fn first_names(directory: &Path, most: usize) -> io::Result<(BTreeSet<OsString>, bool)> {
-    let (mut names, mut has_more) = (BTreeSet::new(), false);
-    for entry in fs::read_dir(directory)?.take(if most == 0 { 1 } else { usize::MAX }) {
-        names.insert(entry?.file_name());
-        if names.len() > most {
-            names.pop_last();
-            has_more = true;
-        }
-    }
-    Ok((names, has_more))
 }

@@ -14,6 +14,7 @@ pub(crate) mod logs;
 pub(crate) mod output_dir;
 pub(crate) mod receipt;
 pub(crate) mod rerun;
+pub(crate) mod returned_files;
 pub(crate) mod run;
 pub(crate) mod saved;
 pub(crate) mod wait;

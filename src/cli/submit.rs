@@ -225,6 +225,7 @@ impl JobArgs {
         set("metered", self.metered.then_some(Value::Bool(true)));
         set("save_every_secs", self.resume.save_every.map(Value::from));
         set("save_grace_secs", self.resume.save_grace.map(Value::from));
+        set("resumable", self.resume.not_resumable.then_some(Value::Bool(false)));
         set("deadline", self.deadline.as_deref().map(|text| time_ahead(text).into()));
         set("timeout_secs", self.timeout_secs.map(Value::from));
         set("disconnect_grace_secs", self.disconnect_grace_secs.map(Value::from));
@@ -410,6 +411,8 @@ pub(super) async fn one(
     let mut spec = args.spec(args.earlier(client).await?)?;
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());
+    } else if let Some(kind) = spec.get("type").and_then(Value::as_str).filter(|_| wants_directory) {
+        crate::jobs::returned_files::warn_if_dropped(kind, client).await;
     }
     let sources = args.inputs(&mut spec, client).await?;
     let several = Failure::usage(format!("there are {} inputs, and this command runs one job", sources.len()))

@@ -14,6 +14,10 @@ use crate::{Job, Timestamp};
 
 /// The error code of a job whose worker went offline.
 pub(crate) const LOST: &str = "worker_lost";
+const STOPPING: &str = "worker_stopping";
+
+const NOT_RESUMABLE: &str =
+    "the job is not resumable, so no attempt follows: a new job can continue from its checkpoint";
 
 /// Delay after a returned assignment, so that a full worker is not asked in a tight loop.
 const RETURNED_DELAY_MS: u64 = 200;
@@ -64,7 +68,7 @@ pub const FAILURES: [(&[&str], FailureKind); 15] = [
     (&["output_too_large"], FailureKind { is_paid_late: true, ..BY_JOB }),
     (&["module_unknown"], FailureKind { is_blameless: true, ..BY_JOB }),
     (&["cancelled"], STOPPED),
-    (&["worker_stopping"], FailureKind { loses_worker: true, ..STOPPED }),
+    (&[STOPPING], FailureKind { loses_worker: true, ..STOPPED }),
     (&["lease_lost"], FailureKind { loses_worker: true, is_blameless: true, ..BY_WORKER }),
     (&[LOST, "worker_restarted", "worker_forgot", "lease_expired"], FailureKind { loses_worker: true, ..BY_WORKER }),
 ];
@@ -154,6 +158,29 @@ impl Decision {
 }
 
 pub(crate) fn decide(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decision {
+    let decision = decide_if_resumable(job, run, end, facts);
+    if job.may_start_again() { decision } else { without_further_attempt(run, decision) }
+}
+
+/// Ends a job that has saved and is not resumable. The attempt is paid as that of any other job.
+fn without_further_attempt(run: &Run, decision: Decision) -> Decision {
+    let cause = match decision.next {
+        Next::Fail(_) => return decision,
+        Next::Retry { cause: cause @ (Cause::WorkerLost | Cause::LeaseExpired), .. } => cause,
+        _ => Cause::Failed,
+    };
+    let (code, what) = match decision.error {
+        None => (STOPPING.to_owned(), "the worker has given the job back, or may no longer run it".to_owned()),
+        Some(_) if cause == Cause::LeaseExpired && run.is_disconnected() => {
+            (LOST.to_owned(), format!("worker {} has gone offline, and has not returned", run.award.worker))
+        }
+        Some(JobError { code, detail }) => (code, detail),
+    };
+    let detail = format!("{what}\n{NOT_RESUMABLE}").trim_start().to_owned();
+    Decision { next: Next::Fail(cause), error: Some(JobError { code, detail }), ..decision }
+}
+
+fn decide_if_resumable(job: &Job, run: &Run, end: End, facts: &Facts<'_>) -> Decision {
     match end {
         End::Failed { error, is_retryable, duration_ms } => {
             // A stranger's run of a checked job is paid only for a result that passes.

@@ -8,6 +8,7 @@
 //! * Only the newest run saves, and its saves count in the order of their numbers.
 //! * The checkpoint that the next attempt starts from is stored. [`history`] says which others are.
 //! * All attempts together are owed at most `max_price`, and belong to at most [`PAYEES_MAX`] workers.
+//! * A job that is not resumable gets no award after its first checkpoint.
 
 pub mod history;
 mod warnings;
@@ -19,6 +20,7 @@ use crate::extension::{JobExtension, find_extension};
 use crate::files::{Copies, FileRef};
 use crate::job::Cause;
 use crate::metering::{bought_ms, charge};
+use crate::project_run::Unsaved;
 use crate::run::Run;
 use crate::{Job, JobId, JobSpec, Price, Timestamp, WorkerId};
 
@@ -30,6 +32,8 @@ pub const GRACE: &str = "save_grace";
 pub const GRACE_MAX_SECS: u32 = 3_600;
 /// The error code of a job that can pay for no further attempt.
 pub const BUDGET_USED: &str = "budget_used";
+/// Why a save is refused that comes too late.
+pub const ATTEMPT_ENDED: &str = "the attempt has ended";
 pub(crate) const MAX_PRICE_USED: &str = "the attempts have used up max_price";
 /// The contract pays at most this many workers for one job.
 pub const PAYEES_MAX: usize = 8;
@@ -67,12 +71,17 @@ pub enum SaveCommand {
     Final { job: JobId, attempt: u32, worker: WorkerId },
     /// The save with this number was given up. `why` has the cause and the fix.
     Failed { job: JobId, attempt: u32, worker: WorkerId, number: u32, why: String },
+    /// As `Failed`, for the last save of a [run](crate::project_run)'s attempt.
+    LastFailed { job: JobId, unsaved: Unsaved, why: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
     One(Copies),
+    /// Only for a checkpoint above the limit for one file.
     Parts(Vec<FileRef>),
+    /// The proposer has read these parts, and they have the checkpoint's digest.
+    VerifiedParts(Vec<FileRef>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +127,15 @@ impl JobSpec {
 
     pub fn save_grace_secs(&self) -> Option<u32> {
         find_extension!(self, SaveGraceSecs).copied()
+    }
+
+    pub fn is_resumable(&self) -> bool {
+        !self.extensions.contains(&JobExtension::NotResumable)
+    }
+
+    /// Whether the job has an option that only jobs with checkpoints may have.
+    pub(crate) fn needs_checkpoints(&self) -> bool {
+        self.resume_from().is_some() || self.save_grace_secs().is_some() || self.is_run() || !self.is_resumable()
     }
 
     pub(crate) fn has_split_checkpoint(&self) -> bool {
@@ -186,6 +204,11 @@ impl Job {
         }
     }
 
+    /// False once a job that is not resumable has a checkpoint of its own. Its program would overwrite that work.
+    pub fn may_start_again(&self) -> bool {
+        self.spec.is_resumable() || self.spec.checkpoints().is_empty()
+    }
+
     pub fn has_saved(&self, attempt: u32) -> bool {
         self.spec.checkpoints().last().is_some_and(|checkpoint| checkpoint.attempt == attempt)
     }
@@ -217,7 +240,7 @@ impl Job {
         let is_interrupted =
             self.history.last().is_some_and(|line| matches!(line.cause, Cause::Cancelled | Cause::DeadlinePassed));
         let run = self.runs.last().filter(|run| (run.attempt, run.award.worker) == (attempt, worker));
-        let run = run.filter(|_| !self.state.is_final() || is_interrupted).ok_or("the attempt has ended")?;
+        let run = run.filter(|_| !self.state.is_final() || is_interrupted).ok_or(ATTEMPT_ENDED)?;
         // Half the interval leaves room for a log whose clock has stood still.
         let allowed = self.finished_at.unwrap_or(now).since(run.award.assigned_at) / (every_ms / 2) + EXTRA_SAVES;
         if u64::from(number) > allowed {

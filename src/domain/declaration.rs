@@ -7,11 +7,12 @@ use super::chain::ChainCommand;
 use super::command::Command;
 use super::dependencies::ChildCommand;
 use super::extension::Extension;
-use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE, Rule};
+use super::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE, RUNS, Rule};
 use super::files::FileCommand;
 use super::kafka::IntakeItem;
 use super::lots::LotCommand;
 use super::membership::MembershipCommand;
+use crate::checkpoints::{Content, SaveCommand};
 use crate::vault::VaultCommand;
 
 /// The part of the state that enters the hash after a command, besides the records that it changed.
@@ -184,7 +185,15 @@ fn file_level(command: &FileCommand) -> u32 {
         AcceptOutput { .. } | SetQuotas(_) => EXTENSIONS,
         Evict { .. } | ForgetOutput(_) | Save { .. } => MARKET,
         Delivered(_) => BILLS,
-        Checkpoint(_) => Rule::CheckpointHistory.level(),
+        Checkpoint(command) => save_level(command),
+    }
+}
+
+fn save_level(command: &SaveCommand) -> u32 {
+    use SaveCommand::*;
+    match command {
+        Whole { content: Content::VerifiedParts(_), .. } | LastFailed { .. } => RUNS,
+        Part { .. } | Whole { .. } | Final { .. } | Failed { .. } => Rule::CheckpointHistory.level(),
     }
 }
 

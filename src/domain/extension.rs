@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::check::{Check, CheckOf, Checking};
 use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
-use super::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE};
+use super::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE, RUNS};
 use super::files::{AcceptedInputs, Attachment, FileRef};
 use super::ids::{JobId, WorkerId};
 use super::metering::HourlyPrices;
@@ -33,6 +33,7 @@ use crate::hourly::HourlyPart;
 use crate::known_time::Confirmation;
 use crate::lots::BatchId;
 use crate::models::{ModelDetails, ModelLimits, ModelPath, ModelRequest, Models};
+use crate::project_run::{Labels, Unsaved};
 use crate::tokens::RunTokens;
 
 /// The memory for a parent with its index entry, or for an output with its digest.
@@ -138,7 +139,7 @@ pub enum JobExtension {
     UntrustedInputs,
     /// The time that the job's program gets to save after SIGTERM.
     SaveGraceSecs(u32),
-    /// A checkpoint of the job has been above the limit for one file.
+    /// A checkpoint of the job has had parts.
     SplitCheckpoint,
     SaveNotes(Box<Notes>),
     /// By the names of the [shared](super::files::shared) items that workers download, and that the cluster does not store.
@@ -162,6 +163,11 @@ pub enum JobExtension {
     MapSize(MapSize),
     /// The parents that had failed or were cancelled when the job was released.
     FailedParents(Box<[JobId]>),
+    /// See [`super::project_run`].
+    Run(Box<Labels>),
+    /// See [`Job::may_start_again`](crate::Job::may_start_again).
+    NotResumable,
+    Unsaved(Box<Unsaved>),
 }
 
 /// Who adds an extension to a job.
@@ -235,6 +241,9 @@ impl JobExtension {
             Self::CallsNotes(_) => ("map", PEOPLE, Apply),
             Self::FailedParents(_) => ("after", PEOPLE, Apply),
             Self::MapSize(_) => ("map_size", PEOPLE, Client),
+            Self::Run(_) => ("run", RUNS, Client),
+            Self::NotResumable => ("resumable", RUNS, Client),
+            Self::Unsaved(_) => ("run", RUNS, Apply),
         }
     }
 
@@ -284,6 +293,8 @@ impl JobExtension {
             Self::SaveGraceSecs(_) | Self::SplitCheckpoint | Self::OwnersPrice | Self::FromCredit => 0,
             Self::KeepWarmSecs(_) | Self::CallsNotes(_) | Self::MapSize(_) | Self::FailedParents(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
+            Self::Run(labels) => labels.project.len() + labels.command.len(),
+            Self::NotResumable | Self::Unsaved(_) => 0,
         }
     }
 }

@@ -44,7 +44,7 @@ pub const OFFERS: u32 = 6;
 /// the lists of [batches](super::batches), maps of [calls](super::calls), and the rules from [`Rule::SetTakesBack`] on.
 pub const PEOPLE: u32 = 7;
 
-/// Adds the jobs of `ciro run`, jobs that are not resumable, and the rules from [`Rule::AnyVariable`] on.
+/// Adds the jobs of [`ciro run`](super::project_run), jobs that are not resumable, and the rules from [`Rule::AnyVariable`] on.
 pub const RUNS: u32 = 8;
 
 /// The newest level that this build knows.
@@ -103,6 +103,8 @@ pub enum Rule {
     RemovedStayOut,
     /// A job type that runs clients' code may accept every variable.
     AnyVariable,
+    /// A checkpoint of any size may have [parts](super::files), and a final one counts although its job was cancelled.
+    SmallCheckpointParts,
 }
 
 impl Rule {
@@ -116,7 +118,7 @@ impl Rule {
             Self::LargerContext => OFFERS,
             Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => PEOPLE,
             Self::RemovedStayOut => PEOPLE,
-            Self::AnyVariable => RUNS,
+            Self::AnyVariable | Self::SmallCheckpointParts => RUNS,
         }
     }
 }

@@ -25,8 +25,8 @@ use crate::plural::counted;
 use serde::{Deserialize, Serialize};
 
 pub use self::job_inputs::{
-    ATTACHMENTS_MAX, AcceptedInputs, Attachment, ENV_BYTES, FileRef, PROJECT, SCHEME, TREES, URI, is_attachment_name,
-    is_variable_name,
+    ANY_VARIABLE, ATTACHMENTS_MAX, AcceptedInputs, Attachment, ENV_BYTES, FileRef, PROJECT, SCHEME, TREES, URI,
+    is_attachment_name, is_reserved_variable, is_variable_name,
 };
 pub use self::outputs::Unstored;
 pub use self::parts::PARTS_MAX;

@@ -394,6 +394,8 @@ fn check_untold(was: &State, is: &State, record: &LogEntry) {
 /// A job goes back to an earlier checkpoint only after an attempt has failed. With the history, that takes two failures,
 /// unless only the save of a failed start is dropped.
 fn check_saved_work(was: &Job, is: &Job) {
+    assert!(was.may_start_again() || is.attempt == was.attempt, "{} is not resumable, and got an award", is.id);
+    assert!(is.may_start_again() || is.state.is_final() || !is.runs.is_empty(), "{} waits forever", is.id);
     let start = |job: &Job| job.spec.usable_checkpoints().next().map(crate::checkpoints::Checkpoint::id);
     let Some(left) = start(was).filter(|_| start(is) < start(was)) else { return };
     assert!(is.failed_attempts().any(|(attempt, _)| attempt == was.attempt), "{} went back in time", is.id);
@@ -406,6 +408,7 @@ fn kept(job: &Job) -> Job {
     let mut job = Job { callback: None, ..job.clone() };
     job.spec.change_saving(|saving| saving.checkpoints.clear());
     job.spec.remove_extensions(|it| matches!(it, JobExtension::SaveNotes(_) | JobExtension::SplitCheckpoint));
+    job.spec.remove_extensions(|it| matches!(it, JobExtension::Unsaved(_)));
     job.runs.iter_mut().for_each(|run| run.award.evidence = None);
     job
 }

@@ -62,6 +62,7 @@ pub mod models;
 pub mod phase;
 pub mod plural;
 pub mod price_limit;
+pub mod project_run;
 pub mod queue;
 mod queue_key;
 pub mod queue_position;

@@ -105,7 +105,8 @@ fn walk(
     if let Some((wanted, offered)) = spec.objection_to(worker) {
         visit(Requirement::Workers, &|| (wanted.to_owned(), offered.to_owned()))?;
     }
-    for (requirement, wanted, offered) in has.refused_inputs(spec).into_iter().chain(has.lacking_resources(spec)) {
+    let refused = has.refused_inputs(spec, worker.standing);
+    for (requirement, wanted, offered) in refused.into_iter().chain(has.lacking_resources(spec)) {
         visit(requirement, &|| (wanted.clone(), offered.clone()))?;
     }
     for (requirement, wanted, offered, unit) in amounts(spec, worker) {
@@ -225,6 +226,7 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.saves().then_some(b'c'));
     bytes.extend(spec.has_split_checkpoint().then_some(b'p'));
     bytes.extend(spec.save_grace_secs().map(|_| b'g'));
+    bytes.extend(spec.is_run().then_some(b'R'));
     bytes.extend(spec.shared().first().map(|_| b's'));
     bytes.extend(spec.shared_schemes().into_iter().flat_map(|scheme| scheme.bytes().chain([b':'])));
     bytes.extend(spec.image_options().map(|_| b'i'));

@@ -229,6 +229,7 @@ impl Job {
             && self.failures.saturating_add(lost) < self.failures_max()
             && self.budget_obstacle().is_none()
             && !self.spec.is_streamed()
+            && self.may_start_again()
     }
 
     /// Whether the worker already has a run or a vote of this job.

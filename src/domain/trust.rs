@@ -60,6 +60,8 @@ pub struct Standing {
     /// The worker is neither trusted nor admitted, so it gets secrets only from jobs that name it.
     pub is_outsider: bool,
     pub is_in_closed_cluster: bool,
+    /// The cluster follows [`Rule::AnyVariable`](crate::feature_level::Rule::AnyVariable).
+    pub may_take_any_variable: bool,
 }
 
 /// The workers that a client allows for a job. All three conditions must hold.

@@ -300,10 +300,8 @@ fn spec(spec: &JobSpec) -> CheckResult {
     ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
     ensure(!spec.is_metered() || spec.redundancy == 1, || "a metered job has redundancy".to_owned())?;
     let may_save = spec.is_metered() && spec.check().is_none() && spec.container().is_none_or(|it| it.outputs);
-    ensure(
-        if spec.saves() { may_save } else { spec.resume_from().is_none() && spec.save_grace_secs().is_none() },
-        || "the job cannot have checkpoints".to_owned(),
-    )?;
+    let is_consistent = if spec.saves() { may_save } else { !spec.needs_checkpoints() };
+    ensure(is_consistent, || "the job cannot have checkpoints".to_owned())?;
     ensure(spec.keep_warm_secs().is_none() || spec.may_share_a_process(), || "the job cannot be kept warm".to_owned())?;
     spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
@@ -341,6 +339,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
         JobExtension::MapSize(_) | JobExtension::FailedParents(_) => true,
+        JobExtension::NotResumable | JobExtension::Unsaved(_) => true,
+        JobExtension::Run(labels) => labels.is_valid(),
         JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::CallsNotes(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),

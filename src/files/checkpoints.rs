@@ -2,17 +2,22 @@
 //!
 //! The worker repeats its request until the answer is final. The bytes are fetched also if the client has them
 //! already, since a digest proves nothing. Only the parts that the job's own checkpoints have are not fetched again.
+//! If the whole is small enough for an upload, the node reads all its parts, and checks its digest.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ciro_base::hash::Hasher;
+use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::{self, proto::mesh::v1 as proto};
 use ciro_domain::checkpoints::history::TEXT_MAX;
-use ciro_domain::checkpoints::{Content, Save, SaveCommand};
+use ciro_domain::checkpoints::{ATTEMPT_ENDED, Content, Save, SaveCommand};
 use ciro_domain::feature_level::Rule;
 use ciro_domain::files::{Copies, FileCommand, FileError, FileKey, FileRef, PARTS_MAX};
-use ciro_domain::{JobId, Rejection, State, WorkerId};
+use ciro_domain::project_run::Unsaved;
+use ciro_domain::{Digest, JobId, Rejection, State, WorkerId};
+use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -61,6 +66,11 @@ impl Files {
         let (job, attempt) = wire::parse_attempt(request.attempt.as_ref())?;
         if request.parts.len() > PARTS_MAX || request.left_out.len().max(request.failure.len()) > TEXT_MAX {
             return None;
+        } else if request.is_last {
+            let kept = request.kept.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?;
+            let unsaved = Unsaved { of: (attempt, request.number), worker, kept };
+            let is_noted = self.note_unsaved(job, unsaved, request.failure.clone()).await;
+            return Some(reply(if is_noted { "" } else { "failed" }, ""));
         } else if !request.failure.is_empty() {
             let is_noted = self.note_failure((worker, job, attempt, request.number), request.failure.clone()).await;
             return Some(reply(if is_noted { "" } else { "failed" }, ""));
@@ -116,6 +126,24 @@ impl Files {
         is_noted
     }
 
+    /// Records that the last save of a run's attempt has failed. False if a repeat may help.
+    async fn note_unsaved(&self, job: JobId, unsaved: Unsaved, why: String) -> bool {
+        let Unsaved { of: (attempt, number), worker, .. } = unsaved;
+        if self.0.client.read(|state| state.worker(worker).is_none()) || self.catch_up().await.is_err() {
+            return false;
+        }
+        let now = self.0.client.log_now();
+        let is_news = |state: &State| {
+            let known = state.job(job).filter(|job| job.spec.is_run() && state.access().admits(worker))?;
+            let last = known.spec.save_notes().and_then(|notes| notes.failure.as_ref());
+            let is_known = known.spec.unsaved().is_some_and(|it| it.of == unsaved.of);
+            let is_outdated = last.is_some_and(|last| last.of > unsaved.of);
+            (known.awaits_save(attempt, worker, number, now).ok()? && !is_known && !is_outdated).then_some(())
+        };
+        self.0.client.read(is_news).is_none()
+            || self.commit(command(SaveCommand::LastFailed { job, unsaved, why })).await.is_ok()
+    }
+
     fn has_history(&self) -> bool {
         self.0.client.read(|state| state.follows(Rule::CheckpointHistory))
     }
@@ -166,7 +194,38 @@ impl Files {
         for part in self.0.client.read(lacking).unwrap_or_default() {
             self.copy_from(save.worker, part, |copies| command(SaveCommand::Part { save, part, copies })).await?;
         }
-        Ok(self.commit(whole(Content::Parts(parts))).await?)
+        let needs_check = |state: &State| {
+            state.follows(Rule::SmallCheckpointParts) && save.file.size <= state.files().quotas().file_bytes
+        };
+        if !self.0.client.read(needs_check) {
+            return Ok(self.commit(whole(Content::Parts(parts))).await?);
+        }
+        if self.digest_of_parts(&save, &parts).await? != save.file.sha256 {
+            return Err(invalid("the parts do not have the checkpoint's digest").into());
+        }
+        Ok(self.commit(whole(Content::VerifiedParts(parts))).await?)
+    }
+
+    async fn digest_of_parts(&self, save: &Save, parts: &[FileRef]) -> Result<Digest, Error> {
+        // This also bounds what a worker can make the node read.
+        if parts.iter().map(|part| part.size).fold(0, u64::saturating_add) != save.file.size {
+            return Err(invalid("the parts do not fit the checkpoint"));
+        }
+        let source = self.0.client.read(|state| Some(state.job(save.job)?.source)).ok_or(invalid(ATTEMPT_ENDED))?;
+        let mut hasher = Hasher::default();
+        for &FileRef { sha256, size } in parts {
+            let key = FileKey::of(source, sha256);
+            let stored = self.0.client.read(|state| state.files().get(&key)).filter(|file| file.size == size);
+            let mut blocks = self.read(key, stored.ok_or(FileError::Missing { sha256, size })?, 0..size);
+            while let Some(block) = blocks.try_next().await? {
+                let hashed = Tasks::new().spawn_blocking(move || {
+                    hasher.update(&block);
+                    hasher
+                });
+                hasher = hashed.await.map_err(|error| Error::Unavailable(error.to_string()))?;
+            }
+        }
+        Ok(hasher.digest())
     }
 
     async fn copy_from(
@@ -179,6 +238,10 @@ impl Files {
         metrics::checkpoint_copied(file.size);
         Ok(self.store(file, command).await?)
     }
+}
+
+fn invalid(why: &str) -> Error {
+    Error::Refused(Rejection::Invalid(why.to_owned()))
 }
 
 fn command(command: SaveCommand) -> FileCommand {
@@ -212,7 +275,7 @@ fn with_fix(error: &FileError) -> String {
 
 /// The error says why the checkpoint is refused.
 fn is_new(state: &State, Offer { save, parts, .. }: &Offer, now: ciro_domain::Timestamp) -> Result<bool, String> {
-    let job = state.job(save.job).filter(|_| state.access().admits(save.worker)).ok_or("the attempt has ended")?;
+    let job = state.job(save.job).filter(|_| state.access().admits(save.worker)).ok_or(ATTEMPT_ENDED)?;
     if !job.wants(save, now)? {
         return Ok(false);
     }

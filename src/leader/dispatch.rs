@@ -103,7 +103,8 @@ pub(super) struct Item {
     payload: Option<Arc<[u8]>>,
     lease_ms: u64,
     file_max_bytes: u64,
-    takes_parts: bool,
+    /// The cluster's feature level.
+    level: u32,
     wait_ms: u32,
     payment: proto::Payment,
     pay_terms: Option<proto::PayTerms>,
@@ -173,7 +174,7 @@ pub(super) fn choose(
             payload,
             lease_ms,
             file_max_bytes,
-            takes_parts: job.spec.saves() && state.follows(Rule::CheckpointHistory),
+            level: state.level(),
             wait_ms: state.wait_ms(award),
             payment: wire::payment(state, job),
             pay_terms: wire::pay_terms(state, job, key.1),
@@ -210,8 +211,9 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes, takes_parts, wait_ms, payment, pay_terms, warm } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, level, wait_ms, payment, pay_terms, warm } = item;
     let input = &job.spec.input;
+    let saves_by = |rule: Rule| job.spec.saves() && *level >= rule.level();
     let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
 
     // A worker downloads a parent's output like any stored file.
@@ -231,7 +233,8 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         save_grace_secs: job.spec.save_grace_secs().unwrap_or(0),
         keep_warm_secs: warm.map_or(0, |warm| warm.idle_secs),
         process_digest: warm.map(|warm| bytes::Bytes::copy_from_slice(&warm.digest.0)).unwrap_or_default(),
-        takes_parts: *takes_parts,
+        takes_parts: saves_by(Rule::CheckpointHistory),
+        takes_small_parts: saves_by(Rule::SmallCheckpointParts),
         disk: wire::disk_need(&job.spec),
         notes: job.notes_on_start(*attempt),
         shared: job.spec.shared().iter().map(wire::attachment_to_proto).collect(),
@@ -249,7 +252,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         wait_ms: *wait_ms,
         priority: job.spec.priority.into(),
         may_repeat: job.may_wait(),
-        is_run: false,
+        is_run: job.spec.is_run(),
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
         model_path: job.spec.model().map_or("", |request| request.path.as_str()).to_owned(),
 

@@ -4,12 +4,14 @@ use ciro_domain::checkpoints::GRACE_MAX_SECS;
 use ciro_domain::extension::JobExtension;
 use ciro_domain::files::FileRef;
 use ciro_domain::job::TIMEOUT_MAX_SECS;
+use ciro_domain::project_run::{COMMAND_MAX, Labels};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::decode::Int;
 use super::input::{SIZE_MAX, digest};
-use super::{FieldError, Submission, integer, small};
+use super::labels::label;
+use super::{FieldError, Submission, integer, invalid, small};
 
 /// The `saved` of an earlier job, or an uploaded tar archive. The first attempt finds it in `outputs`.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
@@ -20,6 +22,32 @@ pub struct CheckpointDto {
     pub(super) sha256: String,
     #[schema(value_type = u64, minimum = 0, maximum = 1099511627776_u64)]
     pub(super) size: Int,
+}
+
+/// Makes the job a run, and has its labels. Needs `save_every_secs` and feature level 8.
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = RunLabels)]
+pub struct RunDto {
+    #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$")]
+    pub(super) project: String,
+    /// Only shown. It may have several lines.
+    #[schema(min_length = 1, max_length = 4096)]
+    pub(super) command: String,
+}
+
+impl RunDto {
+    pub fn of(Labels { project, command }: &Labels) -> Self {
+        Self { project: project.clone(), command: command.clone() }
+    }
+
+    fn checked(&self) -> Result<Labels, FieldError> {
+        let project = label("run.project", &self.project)?.into();
+        if !(1..=COMMAND_MAX).contains(&self.command.len()) {
+            return Err(invalid("run.command", format!("run.command must have 1 to {COMMAND_MAX} bytes")));
+        }
+        Ok(Labels { project, command: self.command.clone() })
+    }
 }
 
 pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, FieldError> {
@@ -37,5 +65,9 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
         let size = integer("resume_from.size", Some(from.size), 0..=SIZE_MAX, 0)?;
         extensions.push(JobExtension::ResumeFrom(FileRef { sha256, size }));
     }
+    if let Some(run) = &submission.run {
+        extensions.push(JobExtension::Run(run.checked()?.into()));
+    }
+    extensions.extend((submission.resumable == Some(false)).then_some(JobExtension::NotResumable));
     Ok(extensions)
 }

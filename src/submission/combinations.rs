@@ -17,6 +17,8 @@ use super::{CheckDto, FieldError, Submission, invalid};
 pub const RULES: &[Rule] = &[
     RESUME_FROM.needs(SAVE_EVERY, "resume_from needs save_every_secs"),
     SAVE_GRACE.needs(SAVE_EVERY, "save_grace_secs needs save_every_secs"),
+    NOT_RESUMABLE.needs(SAVE_EVERY, "resumable: false needs save_every_secs"),
+    RUN.needs(SAVE_EVERY, "run needs save_every_secs"),
     SAVE_EVERY.excludes(REDUNDANCY, "save_every_secs cannot be combined with redundancy"),
     SAVE_EVERY.excludes(CHECK, "save_every_secs cannot be combined with check"),
     SAVE_EVERY.excludes(NOT_METERED, "save_every_secs cannot be combined with metered: false"),
@@ -82,11 +84,13 @@ const MODEL_LIMITS: Term = term("`model_limits`", |job| job.model_limits.is_some
 const MODEL_PATH: Term = term("`model_path`", |job| job.model_path.is_some());
 const NO_OUTPUTS: Term = term("`outputs: false`", |job| job.outputs == Some(false));
 const NOT_METERED: Term = term("`metered: false`", |job| job.metered == Some(false));
+const NOT_RESUMABLE: Term = term("`resumable: false`", |job| job.resumable == Some(false));
 const OUTPUTS: Term = term("`outputs`", |job| job.outputs == Some(true));
 const PARENT_OUTPUTS: Term = term("`input_of`, or `output_of` or `outputs_of` in `files`", has_parent_outputs);
 const PAYLOAD: Term = term("`payload`", |job| job.payload.is_some());
 const REDUNDANCY: Term = term("`redundancy` above 1", |job| job.redundancy.is_some_and(|runs| runs.0 > 1));
 const RESUME_FROM: Term = term("`resume_from`", |job| job.resume_from.is_some());
+const RUN: Term = term("`run`", |job| job.run.is_some());
 const SAVE_GRACE: Term = term("`save_grace_secs`", |job| job.save_grace_secs.is_some());
 const SAVE_EVERY: Term = term("`save_every_secs`", |job| job.save_every_secs.is_some());
 const TYPE_MODEL: Term = term("the type `model`", |job| job.r#type == models::TYPE);
@@ -216,6 +220,8 @@ mod tests {
             (json!({"check": {"args": ["judge"]}, "files": claimed}), "files"),
             (json!({"check": {"args": ["judge"]}}), "check.args"),
             (json!({"check": {"args": []}, "image": "python", "files": claimed}), "image"),
+            (json!({"resumable": false}), "resumable"),
+            (json!({"run": {"project": "a", "command": "b"}}), "run"),
             (json!({"keep_warm_secs": 1, "check": true}), "keep_warm_secs"),
             (json!({"keep_warm_secs": 1, "redundancy": 2}), "keep_warm_secs"),
             (json!({"keep_warm_secs": 1, "save_every_secs": 1}), "keep_warm_secs"),

@@ -43,6 +43,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use callback::Callbacks;
+pub use checkpoints::RunDto;
 use ciro_base::secret::Secret;
 use ciro_domain::chain::SettlementTerms;
 use ciro_domain::job::{REDUNDANCY_MAX, TIMEOUT_MAX_SECS};
@@ -198,6 +199,10 @@ pub struct Submission {
     pub save_grace_secs: Option<Int>,
     #[serde(default, deserialize_with = "decode::object")]
     pub resume_from: Option<checkpoints::CheckpointDto>,
+    /// false: once the job has stored a checkpoint, no further attempt follows. Needs feature level 8.
+    pub resumable: Option<bool>,
+    #[serde(default, deserialize_with = "decode::object")]
+    pub run: Option<RunDto>,
     /// Uploaded files that the job only reads. A name such as `model/part-1.bin` adds a file to the archive `model`.
     /// Needs feature level 4.
     #[schema(max_items = 512)]

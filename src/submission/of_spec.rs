@@ -132,6 +132,8 @@ impl Submission {
             E::Map(key) => self.map = Some(key.to_string()),
             E::Stages(all) => self.stages = Some(all.iter().map(super::stages::StageDto::of).collect()),
             E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) | E::CallsNotes(_) | E::FailedParents(_) => {}
+            E::Run(labels) => self.run = Some(super::RunDto::of(labels)),
+            E::NotResumable => self.resumable = Some(false),
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
             E::ModelLimits(limits) => self.model_limits = Some(super::model::ModelLimitsDto::of(*limits)),
@@ -141,7 +143,7 @@ impl Submission {
             E::SecretNames(_) | E::SecretsFile(_) => {}
             // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.
             E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
-            E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed => {}
+            E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed | E::Unsaved(_) => {}
             E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) | E::ContextAbove(_) => {}
             E::RepeatsFor(_) | E::UntrustedInputs | E::OwnersPrice | E::FromCredit | E::KnownClient => {}
         }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ciro_base::soft_state::Progress;
 use ciro_domain::JobSpec;
 use ciro_domain::archive::Archived;
 use ciro_domain::batches::Outdating;
 use ciro_domain::job::{Cause, Job, Source};
 use ciro_domain::{JobState, State, WorkerId};
+use ciro_submission::RunDto;
 use ciro_submission::escalation::EscalationBody;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -46,18 +46,18 @@ pub struct JobBody {
     #[schema(nullable = false)]
     name: Option<String>,
     #[schema(pattern = "^(pending|assigned|running|completed|failed|cancelled)$")]
-    state: &'static str,
+    pub(super) state: &'static str,
     #[schema(minimum = 1, maximum = 10)]
     priority: u8,
     /// Number of the newest attempt; 0 before the first award.
-    attempt: u32,
-    max_attempts: u32,
+    pub(super) attempt: u32,
+    pub(super) max_attempts: u32,
     /// Number of failed runs. The job fails at `max_attempts` times `redundancy`. A voting round without a majority
     /// counts as `redundancy` failures.
     failures: u32,
     /// The worker that runs the job or ran it last. With redundancy, this field, `assigned_at` and `started_at`
     /// describe the run whose result counts, or the newest active run; `runs` lists all.
-    worker_id: Option<String>,
+    pub(super) worker_id: Option<String>,
     /// The owner's label for that worker, which need not be unique.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -119,7 +119,7 @@ pub struct JobBody {
     /// How the offered price rises to `max_price` while the job waits.
     price_escalation: Option<EscalationBody>,
     #[schema(format = DateTime)]
-    lease_until: Option<String>,
+    pub(super) lease_until: Option<String>,
     #[schema(format = DateTime)]
     submitted_at: String,
     /// Since when the job waits in the queue: its submission, the end of the jobs in `after`, or its last retry.
@@ -133,7 +133,7 @@ pub struct JobBody {
     finished_at: Option<String>,
     /// When a pending job is offered to workers again.
     #[schema(format = DateTime)]
-    next_attempt_at: Option<String>,
+    pub(super) next_attempt_at: Option<String>,
     #[schema(format = DateTime)]
     deadline: Option<String>,
     timeout_secs: u32,
@@ -142,7 +142,7 @@ pub struct JobBody {
     #[schema(nullable = false)]
     disconnect_grace_secs: Option<u32>,
     /// Why the job or its last attempt failed.
-    error: Option<ErrorBody>,
+    pub(super) error: Option<ErrorBody>,
     input: InputBody,
     /// The jobs that must complete first, also those whose outputs the job gets.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -169,6 +169,21 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     save_grace_secs: Option<u32>,
+    /// Present if no attempt follows once the job has a checkpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    resumable: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    run: Option<RunDto>,
+    /// For a run that has ended: when the cluster removes its files. Absent if they are in the job itself, or gone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false, format = DateTime)]
+    files_expire_at: Option<String>,
+    /// With `files_expire_at`: whether the job's client has downloaded all of them in one response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    files_fetched: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     keep_warm_secs: Option<u32>,
@@ -288,7 +303,7 @@ pub fn worker_of(job: &Job) -> Option<WorkerId> {
 
 impl JobBody {
     pub fn of(state: &State, job: &Job) -> Self {
-        let run = Run::of(job);
+        let (run, files) = (Run::of(job), state.files_of_run(job));
         Self {
             id: job.id.to_string(),
             state: job.state.as_str(),
@@ -319,6 +334,8 @@ impl JobBody {
             error: job.error.as_deref().map(ErrorBody::of),
             after: parent_ids(job),
             saved: checkpoints::saved(job),
+            files_expire_at: files.map(|it| json_format::time(it.used_at.after_ms(state.files().quotas().keep_ms))),
+            files_fetched: files.map(|file| file.is_spare),
             given_up: checkpoints::given_up(job),
             save_failure: checkpoints::failure(job),
             checkpoint_warnings: checkpoints::warnings(job),
@@ -356,6 +373,8 @@ impl JobBody {
             shared: inputs::shared(spec),
             save_every_secs: spec.save_every_secs(),
             save_grace_secs: spec.save_grace_secs(),
+            resumable: (!spec.is_resumable()).then_some(false),
+            run: spec.run_labels().map(RunDto::of),
             keep_warm_secs: spec.keep_warm_secs(),
             model: spec.model().map(|request| request.name.clone()),
             env: spec.env().cloned(),
@@ -443,51 +462,5 @@ impl JobList {
     #[must_use]
     pub fn for_caller(self, caller: &Authorized) -> Self {
         Self { jobs: self.jobs.into_iter().map(|job| job.for_caller(caller)).collect(), ..self }
-    }
-}
-
-#[derive(Serialize, ToSchema)]
-pub struct JobStatus {
-    #[schema(format = "uuid")]
-    id: String,
-    state: &'static str,
-    attempt: u32,
-    max_attempts: u32,
-    worker_id: Option<String>,
-    /// From 0 to 1, as reported by the current attempt: 0 before the start, 1 at the end. Null if the worker reports
-    /// none.
-    progress: Option<f64>,
-    /// Text from the worker about the progress of the current attempt.
-    progress_message: Option<String>,
-    #[schema(format = DateTime)]
-    lease_until: Option<String>,
-    #[schema(format = DateTime)]
-    next_attempt_at: Option<String>,
-    error: Option<ErrorBody>,
-    applied_index: u64,
-}
-
-impl JobStatus {
-    pub fn of(state: &State, job: &Job, said: Option<Progress>) -> Self {
-        use ciro_domain::JobState::{Assigned, Completed, Pending, Running};
-        let body = JobBody::of(state, job);
-        Self {
-            id: body.id,
-            state: body.state,
-            attempt: body.attempt,
-            max_attempts: body.max_attempts,
-            worker_id: body.worker_id,
-            progress: match job.state {
-                Pending | Assigned => Some(0.0),
-                Completed => Some(1.0),
-                Running => said.as_ref().and_then(|said| said.permille).map(json_format::fraction),
-                _ => None,
-            },
-            progress_message: said.map(|said| said.message).filter(|message| !message.is_empty()),
-            lease_until: body.lease_until,
-            next_attempt_at: body.next_attempt_at,
-            error: body.error,
-            applied_index: state.applied(),
-        }
     }
 }

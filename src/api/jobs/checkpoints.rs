@@ -21,6 +21,10 @@ pub struct CheckpointBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     left_out: Option<String>,
+    /// Present if it has the files of a program that has succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    r#final: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -31,6 +35,21 @@ pub struct FailureBody {
     at: String,
     /// The cause, and what helps.
     detail: String,
+    /// Present if it was the last save of a run's attempt. Neither the checkpoint nor a result has all its files then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    last: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    kept: Option<KeptBody>,
+}
+
+/// The archive of the failed save. Its worker has it, and the job's client gets it with GET /jobs/{id}/kept.
+#[derive(Serialize, ToSchema)]
+#[schema(as = KeptSave)]
+struct KeptBody {
+    sha256: String,
+    size: u64,
 }
 
 impl CheckpointBody {
@@ -42,6 +61,7 @@ impl CheckpointBody {
             attempt: checkpoint.attempt,
             saved_at: json_format::time(checkpoint.at),
             left_out: gap.map(|gap| gap.names.clone()),
+            r#final: job.is_final_checkpoint(checkpoint).then_some(true),
         }
     }
 }
@@ -58,7 +78,14 @@ pub fn given_up(job: &Job) -> Option<Vec<CheckpointBody>> {
 
 pub fn failure(job: &Job) -> Option<FailureBody> {
     let failure = job.spec.save_notes()?.failure.as_ref()?;
-    Some(FailureBody { attempt: failure.of.0, at: json_format::time(failure.at), detail: failure.why.clone() })
+    let unsaved = job.spec.unsaved();
+    Some(FailureBody {
+        attempt: failure.of.0,
+        at: json_format::time(failure.at),
+        detail: failure.why.clone(),
+        last: unsaved.map(|_| true),
+        kept: unsaved.and_then(|it| it.kept).map(|file| KeptBody { sha256: file.sha256.to_string(), size: file.size }),
+    })
 }
 
 pub fn warnings(job: &Job) -> Option<Vec<String>> {

@@ -20,7 +20,7 @@ use crate::json_format;
 use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
 
-pub(super) fn params() -> [Param; 21] {
+pub(super) fn params() -> [Param; 22] {
     let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
     let callbacks = vec!["not_due", "waiting", "delivered", "given_up"];
     [
@@ -58,6 +58,7 @@ pub(super) fn params() -> [Param; 21] {
             Kind::Choice(vec!["false"]),
             "Only jobs that have not left the batch of tag, or all their batches.",
         ),
+        Param::new("run", Kind::Choice(vec!["true"]), "Only runs: jobs with the field run."),
         Param::new("map", Kind::Text(255), "Only jobs of the map with this key."),
         Param::new(
             "raised",
@@ -83,6 +84,7 @@ pub(super) struct Filter {
     pub outdating: parking_lot::Mutex<Outdating>,
     map: Option<String>,
     only_raised: bool,
+    only_runs: bool,
     error: Option<String>,
     exit_code: Option<u64>,
     callback: Option<String>,
@@ -123,6 +125,7 @@ impl Filter {
             outdating: parking_lot::Mutex::default(),
             map: owned("map"),
             only_raised: request.text("raised").is_some(),
+            only_runs: request.text("run").is_some(),
             error: owned("error"),
             exit_code: request.integer("exit_code"),
             callback: owned("callback"),
@@ -162,6 +165,7 @@ impl Filter {
             && self.batches.as_ref().is_none_or(|batches| !batches.has_left(job, self.tag.as_deref()))
             && self.map.as_deref().is_none_or(|map| job.spec.map() == Some(map))
             && (!self.only_raised || job.raised_calls() > 0)
+            && (!self.only_runs || job.spec.is_run())
             && self.since.is_none_or(|since| job.submitted_at >= since)
             && self.until.is_none_or(|until| job.finished_at.is_some_and(|ended| ended < until))
             && self.worker.is_none_or(|worker| worker.is_some_and(|worker| runs_on(job, worker)))

@@ -5,20 +5,22 @@
 //!
 //! The bytes of a complete 200 response have the digest that the worker signed. A partial response (206) from a worker
 //! or a bucket is not verified, so clients that join parts must compare the whole themselves.
+//!
+//! `GET /jobs/{id}/kept` sends the last save of a run in the same way, if only its worker has that.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ciro_domain::files::{File, FileKey, FileRef};
+use ciro_domain::files::{File, FileKey, FileRef, Owner};
 use ciro_domain::job::Outcome;
 use ciro_domain::run::Run;
-use ciro_domain::{Job, WorkerId};
+use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::fetch;
 use futures::{StreamExt, stream};
 use warp::reply::Response;
 
-use super::read::read_result;
+use super::read::{read_any_job, read_result};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, download, files};
@@ -42,6 +44,18 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     })
     .await?;
     download::answer(&request, output.content, async |range| body(&api, &request, &output, range).await).await
+}
+
+/// Like a checkpoint, it is only for the job's client.
+pub async fn get_kept(api: Api, request: Request) -> Result<Response, Problem> {
+    let id = request.job()?;
+    let kept = |_: &State, job: &Job| {
+        let unsaved = job.spec.unsaved().filter(|_| Owner::of(job.source) == Owner::of(request.caller.source))?;
+        Some(Output { content: unsaved.kept?, inline: None, stored: None, workers: vec![unsaved.worker] })
+    };
+    let unknown = || Problem::new(Code::UnknownFile, format!("no worker keeps a save of job {id} for this client"));
+    let output = read_any_job(&api, id, kept).await?.0.ok_or_else(unknown)?;
+    download::answer(&request, output.content, async |range| from_workers(&api, &request, &output, range).await).await
 }
 
 fn workers_with_output(job: &Job, outcome: &Outcome) -> Vec<WorkerId> {

@@ -8,9 +8,10 @@ use ciro_domain::job::{Outcome, Source};
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
-use super::body::{JobBody, JobStatus};
+use super::body::JobBody;
 use super::events_body::{JobEvents, TransitionBody};
 use super::result_body::ResultBody;
+use super::status_body::JobStatus;
 use super::{ended, progress};
 use crate::consistency::{self, ReadAt};
 use crate::problem::{Code, Problem};

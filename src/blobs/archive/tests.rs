@@ -9,7 +9,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::outputs::{NOTICE, Outputs};
+use crate::outputs::{NOTICE, Omitted, Outputs};
 
 /// Paths with their contents and executable bits. `None`: a directory.
 pub(crate) type Listing = BTreeMap<PathBuf, Option<(Vec<u8>, bool)>>;
@@ -44,7 +44,15 @@ fn packed(tree: &Listing, rng: &mut StdRng) -> Vec<u8> {
 
 pub(crate) fn archive_of(root: &Path, max_bytes: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Outputs { root, seen_as: Path::new("/work/outputs"), max_bytes, leaves_out_large: true }.pack(&mut bytes).unwrap();
+    Outputs {
+        root,
+        seen_as: Path::new("/work/outputs"),
+        max_bytes,
+        leaves_out_large: true,
+        omitted: &Omitted::default(),
+    }
+    .pack(&mut bytes)
+    .unwrap();
     bytes
 }
 
@@ -215,7 +223,13 @@ fn a_copy_or_a_file_beyond_the_limit_costs_only_itself() {
     symlink("model", root.path().join("last")).unwrap();
     let found = unpacked(&archive_of(root.path(), 100_000)).unwrap();
     assert_eq!(found.keys().collect::<Vec<_>>(), [NOTICE, "model"].map(Path::new));
-    let strict = Outputs { root: root.path(), seen_as: root.path(), max_bytes: 100_000, leaves_out_large: false };
+    let strict = Outputs {
+        root: root.path(),
+        seen_as: root.path(),
+        max_bytes: 100_000,
+        leaves_out_large: false,
+        omitted: &Omitted::default(),
+    };
     assert!(matches!(strict.pack(io::sink()), Err(Error::TooLarge(100_000))));
 }
 

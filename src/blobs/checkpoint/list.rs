@@ -63,6 +63,16 @@ pub fn restore(archive: &Path, root: &Path, stop: &AtomicBool) -> Result<(), Err
     Ok(())
 }
 
+/// Whether a file ends as a checkpoint does. The archive of a result never does.
+pub fn is_checkpoint(archive: &Path) -> bool {
+    let read_end = || {
+        let (file, mut end) = (File::open(archive)?, [0; MAGIC.len()]);
+        let offset = file.metadata()?.len().saturating_sub(end.len() as u64);
+        file.read_exact_at(&mut end, offset).map(|()| end)
+    };
+    read_end().is_ok_and(|end| end == *MAGIC)
+}
+
 impl List {
     pub fn add(&mut self, name: &Path, modified: Time) {
         self.0.push(Item { modified, name: name.to_owned(), target: None });

@@ -1,7 +1,8 @@
 //! The archive of a checkpoint. It is never written to a disk: its bytes come from the copies of the stage.
 //!
-//! An archive above the limit for one file is cut into parts. The content of a large file begins a part and ends one, so
-//! it gives the same parts in every checkpoint, whatever its name and its neighbours are.
+//! An archive is cut into parts. The content of a large file begins a part and ends one, and the cuts within it follow
+//! from their offsets alone. So it gives the same parts in every checkpoint, whatever its name and its neighbours are, and
+//! a file that grows changes only its last part.
 
 use std::borrow::Cow;
 use std::fs::File;
@@ -13,17 +14,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ciro_base::hash::Hasher;
-use ciro_domain::files::FileRef;
+use ciro_domain::files::{FileRef, PARTS_MAX};
 
 use super::copy::Copy;
 use crate::archive;
 use crate::blob_store;
 
-/// The least size of a full part, in bytes. Each part costs a sync and a log entry.
-const PART_BYTES_MIN: u64 = 1 << 20;
-/// The most full parts. With the rests of large files and the small files between them, there are fewer than
-/// [`PARTS_MAX`](ciro_domain::files::PARTS_MAX).
-const FULL_PARTS_MAX: u64 = 64;
+/// The least size of a large file, and of a full part, in bytes. Each part costs a sync and a log entry.
+const LARGE_BYTES: u64 = 1 << 20;
+const PART_BYTES: u64 = 16 << 20;
+/// Parts grow along a file: it has this many of them until its size has doubled.
+const PARTS_PER_DOUBLING: u64 = 4;
+/// How often both sizes are doubled for an archive that has too many parts.
+const DOUBLINGS_MAX: u32 = 24;
 const READ_BYTES: u64 = 1 << 20;
 
 #[derive(Debug)]
@@ -109,17 +112,24 @@ impl Packed {
         Ok(bytes)
     }
 
-    /// The places of the parts, none of which has more than `file_max` bytes. An archive of that size is one part.
+    /// The places of the parts, none of which has more than `file_max` bytes. There are more than [`PARTS_MAX`] only if
+    /// that limit is too low.
     pub fn cut(&self, file_max: u64) -> Vec<Range<u64>> {
-        let full = self.size().div_ceil(FULL_PARTS_MAX).next_power_of_two().max(PART_BYTES_MIN).min(file_max.max(1));
+        let cut = |doublings: u32| self.cut_with(LARGE_BYTES << doublings, PART_BYTES << doublings, file_max.max(1));
+        (0..DOUBLINGS_MAX).map(cut).find(|parts| parts.len() <= PARTS_MAX).unwrap_or_else(|| cut(DOUBLINGS_MAX))
+    }
+
+    fn cut_with(&self, large: u64, full: u64, file_max: u64) -> Vec<Range<u64>> {
+        let (large, full) = (large.min(file_max / 2), full.min(file_max));
+        let length_at = |offset: u64| ((1 << offset.max(1).ilog2()) / PARTS_PER_DOUBLING).clamp(full, file_max);
         let (mut parts, mut start) = (Vec::new(), 0);
-        for (place, _) in self.segments.iter().filter(|_| self.size() > file_max) {
-            let is_large = place.end - place.start >= full / 2;
+        for (place, _) in &self.segments {
+            let is_large = place.end - place.start >= large;
             if start < place.start && (is_large || place.end - start > full) {
                 parts.push(std::mem::replace(&mut start, place.start)..place.start);
             }
             while is_large && start < place.end {
-                let end = place.end.min(start + full);
+                let end = place.end.min(start + length_at(start - place.start));
                 parts.push(std::mem::replace(&mut start, end)..end);
             }
         }

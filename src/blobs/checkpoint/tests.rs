@@ -16,7 +16,7 @@ use tempfile::{TempDir, tempdir};
 
 use super::*;
 use crate::archive::tests::{archive_of, random_tree, seeds, unpacked, with_links};
-use crate::outputs::{NOTICE, Outputs};
+use crate::outputs::{NOTICE, Omitted, Outputs};
 
 static GO: AtomicBool = AtomicBool::new(false);
 
@@ -43,7 +43,8 @@ impl Job {
     fn pack(&mut self, open: &[(&str, Writing)]) -> (Packed, Vec<PathBuf>) {
         let (root, seen_as) = (self.root.path(), Path::new("/work/outputs"));
         let writing = |name: &Path, _| open.iter().find(|(open, _)| name == Path::new(open)).map(|(_, how)| *how);
-        let outputs = Outputs { root, seen_as, max_bytes: u64::MAX, leaves_out_large: false };
+        let outputs =
+            Outputs { root, seen_as, max_bytes: u64::MAX, leaves_out_large: false, omitted: &Omitted::default() };
         let listing = self.stage.list(&outputs, writing).unwrap();
         (self.stage.pack(&listing, u64::MAX, &GO).unwrap(), listing.left_out().cloned().collect())
     }

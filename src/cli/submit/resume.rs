@@ -49,6 +49,9 @@ pub struct Args {
     /// Give the program this time to save after SIGTERM, up to the limit of the worker's owner
     #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     pub save_grace: Option<u64>,
+    /// Once the job has a checkpoint, end it when its worker is lost or stops. For programs that do not load their state
+    #[arg(long)]
+    pub not_resumable: bool,
     /// Start from the checkpoint of this job. Without --type, --image or --spec, also with its command and files
     #[arg(long, value_name = "ID")]
     resume_from: Option<String>,

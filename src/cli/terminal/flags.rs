@@ -1,12 +1,13 @@
 //! The flags behind the fields of the API, so that an error names what the user has typed.
 
 /// The fields whose flag has another name.
-const RENAMED: [(&str, &str); 12] = [
+const RENAMED: [(&str, &str); 13] = [
     ("tags", "tag"),
     ("timeout_secs", "timeout"),
     ("disconnect_grace_secs", "disconnect-grace"),
     ("save_every_secs", "save-every"),
     ("save_grace_secs", "save-grace"),
+    ("resumable", "not-resumable"),
     ("keep_warm_secs", "keep-warm"),
     ("ttl_secs", "expires"),
     ("callback_url", "callback"),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ciro_base::tasks::Tasks;
 use ciro_base::{clock, hash};
 use ciro_blobs::archive;
-use ciro_blobs::outputs::Outputs;
+use ciro_blobs::outputs::{Omitted, Outputs};
 use ciro_domain::Digest;
 use ciro_domain::files::{FileRef, URI};
 use serde_json::{Value, json};
@@ -72,7 +72,15 @@ impl Content {
     pub async fn of_outputs(path: &Path) -> Result<Self, Failure> {
         let root = std::path::absolute(path)?;
         let pack = move |file: &File| {
-            Outputs { root: &root, seen_as: &root, max_bytes: u64::MAX, leaves_out_large: false }.pack(file).map(drop)
+            Outputs {
+                root: &root,
+                seen_as: &root,
+                max_bytes: u64::MAX,
+                leaves_out_large: false,
+                omitted: &Omitted::default(),
+            }
+            .pack(file)
+            .map(drop)
         };
         Self::of_archive(path, pack).await
     }

@@ -8,7 +8,8 @@ use crate::extension::JobExtension;
 use crate::feature_level::Rule;
 use crate::files::{Copies, File, FileError, FileKey, FileRef, Kind, PARTS_MAX, Place};
 use crate::job::Source;
-use crate::{Job, JobId, JobSpec, JobState, State, WorkerId};
+use crate::project_run::Unsaved;
+use crate::{Job, JobId, JobSpec, State, WorkerId};
 
 impl State {
     /// The parts of a checkpoint that its worker must still deliver. It needs to deliver none that the job's own
@@ -38,14 +39,41 @@ impl Applier<'_> {
         match *command {
             SaveCommand::Part { ref save, part, ref copies } => self.save_part(save, part, copies),
             SaveCommand::Whole { ref save, ref content, ref left_out } => self.save_whole(save, content, left_out),
-            SaveCommand::Final { job, attempt, worker } => {
-                self.current_run(job, attempt, Some(worker))?;
-                self.change_checkpoints(job, |spec| spec.change_notes(|notes| notes.final_of = Some(attempt)))
-            }
+            SaveCommand::Final { job, attempt, worker } => self.note_final(job, attempt, worker),
             SaveCommand::Failed { job, attempt, worker, number, ref why } => {
                 self.note_failed_save(job, (attempt, number), worker, why)
             }
+            SaveCommand::LastFailed { job, unsaved, ref why } => self.note_unsaved(job, unsaved, why),
         }
+    }
+
+    fn note_final(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
+        let counts_after_cancel = self.state.follows(Rule::SmallCheckpointParts);
+        if counts_after_cancel {
+            self.job(id)?.awaits_save(attempt, worker, 0, self.state.now).map_err(invalid)?;
+        } else {
+            self.current_run(id, attempt, Some(worker))?;
+        }
+        self.change_checkpoints(id, |spec| {
+            spec.change_notes(|notes| {
+                notes.final_of = Some(attempt);
+                // The final outputs may be those of an earlier save.
+                notes.failure.take_if(|_| counts_after_cancel);
+            });
+        })
+    }
+
+    fn note_unsaved(&mut self, id: JobId, unsaved: Unsaved, why: &str) -> Reply {
+        if !self.job(id)?.spec.is_run() {
+            return Err(invalid("the job is no run"));
+        }
+        let reply = self.note_failed_save(id, unsaved.of, unsaved.worker, why)?;
+        let spec = &self.job(id)?.spec;
+        let failed = spec.save_notes().and_then(|notes| notes.failure.as_ref()).map(|failure| failure.of);
+        if failed != Some(unsaved.of) || spec.unsaved().is_some() {
+            return Ok(reply);
+        }
+        self.change(id, |job| job.spec.set_extension(JobExtension::Unsaved(unsaved.into())))
     }
 
     pub(super) fn save(&mut self, save: &Save, copies: &Copies) -> Reply {
@@ -73,7 +101,7 @@ impl Applier<'_> {
         }
         self.change_checkpoints(save.job, |spec| {
             spec.add_checkpoint(checkpoint, cut_to(left_out, TEXT_MAX));
-            if matches!(content, Content::Parts(_)) {
+            if !matches!(content, Content::One(_)) {
                 spec.set_extension(JobExtension::SplitCheckpoint);
             }
         })
@@ -90,10 +118,13 @@ impl Applier<'_> {
         let kind = if has_ended { Kind::Output } else { Kind::Checkpoint };
         match content {
             Content::One(copies) => self.put_file(key, file.size, kind, copies)?,
-            Content::Parts(parts) if self.state.lacking_parts(job, (attempt, number), parts).is_empty() => {
-                self.put_split_file(key, file.size, kind, parts)?;
+            Content::Parts(parts) | Content::VerifiedParts(parts)
+                if !self.state.lacking_parts(job, (attempt, number), parts).is_empty() =>
+            {
+                return Err(FileError::Missing { sha256: file.sha256, size: file.size }.into());
             }
-            Content::Parts(_) => return Err(FileError::Missing { sha256: file.sha256, size: file.size }.into()),
+            Content::Parts(parts) => self.put_split_file(key, file.size, kind, parts)?,
+            Content::VerifiedParts(parts) => self.put_verified_file(key, file.size, kind, parts)?,
         }
         if !has_ended {
             self.meter(id, save.used_ms)?;
@@ -111,6 +142,23 @@ impl Applier<'_> {
         let kind = known.map_or(kind, |file| file.kind.with(kind));
         self.state.files.set_parts(key, parts.into());
         self.set_file(key, Some(File { size, kind, place: Place::Parts, used_at: self.state.now, is_spare: false }));
+        Ok(())
+    }
+
+    /// An entry that has the bytes itself stays. Other parts under this digest give way, since they may be unchecked.
+    fn put_verified_file(&mut self, key: FileKey, size: u64, kind: Kind, parts: &[FileRef]) -> Result<(), Rejection> {
+        if !self.state.files.are_parts(key, size, parts) {
+            return Err(invalid("the parts do not fit the checkpoint"));
+        }
+        let known = self.state.files.get(&key);
+        let place = known.map_or(Place::Parts, |file| file.place);
+        let kind = known.map_or(kind, |file| file.kind.with(kind));
+        let replaced = self.state.files.take_parts(key).unwrap_or_default();
+        if place == Place::Parts {
+            self.state.files.set_parts(key, parts.into());
+        }
+        self.set_file(key, Some(File { size, kind, place, used_at: self.state.now, is_spare: false }));
+        replaced.iter().for_each(|part| self.drop_unused(key.beside(part), Kind::Part));
         Ok(())
     }
 
@@ -217,8 +265,7 @@ impl Applier<'_> {
 
     /// The checkpoint of a job that has ended is kept like an output, unless the job's result has everything.
     pub(super) fn keep_last_checkpoint(&mut self, id: JobId) {
-        let lacks_result = |job: &&std::sync::Arc<Job>| job.state != JobState::Completed || job.has_final_checkpoint();
-        let Some(job) = self.state.job(id).filter(lacks_result) else { return };
+        let Some(job) = self.state.job(id).filter(|job| job.lacks_whole_result()) else { return };
         let Some(last) = job.saved() else { return };
         let key = FileKey::of(job.source, last.file.sha256);
         if let Some(file) = self.state.files.get(&key) {

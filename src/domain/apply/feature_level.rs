@@ -40,6 +40,9 @@ impl Applier<'_> {
         if to == Rule::LostTimes.level() {
             self.adopt_lost_time();
         }
+        if to == Rule::AnyVariable.level() {
+            self.state.update_all_standings();
+        }
         Ok(Applied::Level(to))
     }
 

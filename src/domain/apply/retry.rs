@@ -4,8 +4,8 @@
 //! attempts stay stale. The history continues as well, so that workers which failed the job are still known. The
 //! command is idempotent: an unfinished job stays as it is.
 //!
-//! A job whose deadline has passed cannot be retried, nor can a metered job that has paid for its failure. The other
-//! failed jobs ([`Job::is_dead`]) are listed by `dead=true`.
+//! A job whose deadline has passed cannot be retried, nor can a metered job that has paid for its failure, or one that
+//! has saved and is not resumable. The other failed jobs ([`Job::is_dead`]) are listed by `dead=true`.
 
 use super::Applier;
 use crate::command::{Applied, Rejection, Reply};
@@ -18,6 +18,7 @@ impl Job {
     pub fn is_dead(&self) -> bool {
         self.state == JobState::Failed
             && !self.is_billed()
+            && self.may_start_again()
             && self.history.last().is_none_or(|line| line.cause != Cause::DeadlinePassed)
     }
 }
@@ -27,7 +28,7 @@ impl Applier<'_> {
         let now = self.state.now;
         let job = self.job(id)?;
         match job.state {
-            JobState::Failed if !job.is_billed() => {}
+            JobState::Failed if !job.is_billed() && job.may_start_again() => {}
             JobState::Pending | JobState::Assigned | JobState::Running => return Ok(Applied::Unchanged),
             state => return Err(Rejection::Finished { job: id, state }),
         }

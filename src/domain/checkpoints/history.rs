@@ -184,6 +184,12 @@ impl Job {
         self.outcome.as_ref().is_some_and(|outcome| Some(outcome.attempt) == final_of)
     }
 
+    /// Whether a checkpoint has the files of a program that has succeeded.
+    pub fn is_final_checkpoint(&self, checkpoint: &Checkpoint) -> bool {
+        let final_of = self.spec.save_notes().and_then(|notes| notes.final_of);
+        final_of.is_some() && self.spec.checkpoints().last().is_none_or(|last| last == checkpoint)
+    }
+
     /// The checkpoint that an attempt has failed to start from, unless the attempt has got further.
     ///
     /// A program that cannot load its state may still write a log, and so save at its exit. That does not count, unless the

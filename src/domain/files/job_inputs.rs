@@ -13,6 +13,7 @@ use crate::ids::Digest;
 use crate::job::{Job, JobSpec};
 use crate::matching::Requirement;
 use crate::run::Run;
+use crate::trust::Standing;
 use crate::worker::Capabilities;
 
 /// The URI of an input that is a stored file, and its scheme.
@@ -24,6 +25,9 @@ pub const PROJECT: &str = ".";
 
 /// The feature of workers that lay out a [`PROJECT`], and directories without any output of a parent.
 pub const TREES: &str = "trees";
+
+/// The feature of workers whose types with clients' code take every variable that is not [reserved](is_reserved_variable).
+pub const ANY_VARIABLE: &str = "any_variable";
 
 pub const ATTACHMENTS_MAX: usize = 64;
 
@@ -81,6 +85,11 @@ pub fn is_variable_name(name: &str) -> bool {
     name.len() <= 64
         && name.starts_with(|first: char| !first.is_ascii_digit())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
+/// Whether the worker sets this variable itself, to describe the attempt or to give it its GPUs.
+pub fn is_reserved_variable(name: &str) -> bool {
+    name.starts_with("CIRO_") || name == "CUDA_VISIBLE_DEVICES"
 }
 
 impl JobSpec {
@@ -154,7 +163,7 @@ impl Capabilities {
     }
 
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
-    pub(crate) fn refused_inputs(&self, spec: &JobSpec) -> Vec<(Requirement, String, String)> {
+    pub(crate) fn refused_inputs(&self, spec: &JobSpec, standing: Standing) -> Vec<(Requirement, String, String)> {
         let needed = [
             (Requirement::Files, TREES, spec.needs_trees()),
             (Requirement::Image, IMAGE_OPTIONS, spec.image_options().is_some()),
@@ -163,6 +172,7 @@ impl Capabilities {
             (Requirement::SaveEverySecs, checkpoints::FEATURE, spec.saves()),
             (Requirement::SaveEverySecs, checkpoints::PARTS, spec.has_split_checkpoint()),
             (Requirement::SaveEverySecs, checkpoints::GRACE, spec.save_grace_secs().is_some()),
+            (Requirement::SaveEverySecs, crate::project_run::FEATURE, spec.is_run()),
         ];
         if let Some((field, feature, _)) =
             needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))
@@ -188,7 +198,12 @@ impl Capabilities {
         }
         let files = (!accepted.attachments && spec.has_files())
             .then(|| (Requirement::Files, "a command with {files}".to_owned(), String::new()));
-        let env = refused_names(Requirement::Env, spec.env().into_iter().flat_map(BTreeMap::keys), &accepted.env);
+        let takes_any = standing.may_take_any_variable
+            && self.has_feature(ANY_VARIABLE)
+            && self.client_code_types().contains(&spec.kind);
+        let names = spec.env().into_iter().flat_map(BTreeMap::keys);
+        let env =
+            refused_names(Requirement::Env, names.filter(|it| !takes_any || is_reserved_variable(it)), &accepted.env);
         let secrets = refused_names(Requirement::Secrets, spec.secret_names().iter(), &accepted.secrets);
         let saves = (spec.saves() && !self.has_feature(&checkpoints::feature_of(&spec.kind)))
             .then(|| (Requirement::SaveEverySecs, "a command with checkpoints = true".to_owned(), String::new()));

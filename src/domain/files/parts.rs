@@ -1,4 +1,5 @@
-//! Files above the limit for one file. Only checkpoints are that large.
+//! Files that are stored in parts. Only checkpoints are: they may be above the limit for one file, and most of their bytes
+//! are often those of the one before.
 //!
 //! Such a file has an entry with [`Place::Parts`], and its bytes are those of its parts in their order. Each part has an
 //! entry of its own with the same owner, so files that have a part in common store it once. All other code treats the
@@ -8,7 +9,8 @@
 //!
 //! * A part stays as long as a file has it. It goes with the last one, unless it has another use.
 //! * Only the bytes of the parts count in the quotas.
-//! * The digest of the whole is only its worker's word, so every reader checks it.
+//! * Above the limit, the digest of the whole is only its worker's word, so every reader checks it. Below the limit, it
+//!   could stand in for an upload, so a node has checked it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

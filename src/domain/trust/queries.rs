@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Standing, Trust};
 use crate::chain::Felt;
-use crate::feature_level::MARKET;
+use crate::feature_level::{MARKET, Rule};
 use crate::ids::WorkerId;
 use crate::state::State;
 use crate::worker::Worker;
@@ -31,7 +31,9 @@ impl State {
         let is_trusted = self.trust.trusted.contains(&id);
         let is_outsider = self.level >= MARKET && !is_trusted && !self.access.admitted.contains(&id);
         let is_blocked = self.trust.blocked.contains(&id);
-        Standing { is_trusted, is_blocked, is_outsider, is_in_closed_cluster: self.access.is_closed() }
+        let is_in_closed_cluster = self.access.is_closed();
+        let may_take_any_variable = self.follows(Rule::AnyVariable);
+        Standing { is_trusted, is_blocked, is_outsider, is_in_closed_cluster, may_take_any_variable }
     }
 
     pub(crate) fn update_standing(&mut self, id: WorkerId) {

@@ -126,6 +126,8 @@ fn work_options(random: &mut Random) -> Value {
         "save_every_secs": random.value(1..999),
         "save_grace_secs": random.value(1..999),
         "resume_from": {"sha256": random.digest(), "size": random.value(0..999)},
+        "resumable": random.flag(),
+        "run": {"project": random.value("[a-zé /]{1,20}"), "command": random.value("[a-z \n]{1,20}")},
         "keep_warm_secs": random.value(1..999),
         "map": random.value("[a-zé /]{1,20}"),
         "map_size": {"calls": random.value(1..999), "per_job": random.value(1..9)},

@@ -166,6 +166,8 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         save_grace: Duration::from_secs(assignment.save_grace_secs.into()),
         may_repeat: assignment.may_repeat,
         takes_parts: assignment.takes_parts,
+        takes_small_parts: assignment.takes_small_parts,
+        is_run: assignment.is_run,
         checkpoint_notes: assignment.notes,
         directories: Some(assignment.directories)
             .filter(|all| all.iter().all(|name| files::is_attachment_name(name)))?,

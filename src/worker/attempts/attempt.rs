@@ -1,6 +1,7 @@
 //! One attempt from assignment to report.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -196,12 +197,14 @@ impl AttemptRunner {
         let run = async {
             let work = saving;
             let ended = self.executor.run(&work, stop).await;
-            if !matches!(ended, AttemptResult::Failed(_)) {
+            let has_final = work.extras.checkpoints_to.as_ref().is_some_and(|to| to.has_final.load(Ordering::Relaxed));
+            if !matches!(ended, AttemptResult::Failed(_)) && !has_final {
                 needless.cancel();
             }
             ended
         };
-        tokio::join!(run, needless.run_until_cancelled(self.checkpoints.store_all(work, packed))).0
+        let store = self.checkpoints.store_all(work, packed, &self.output_policy.blobs);
+        tokio::join!(run, needless.run_until_cancelled(store)).0
     }
 
     /// The files of kept processes give way to those of the job.

@@ -54,7 +54,7 @@ use super::pausable::Pausable as _;
 use super::pipes::{self, PipeState, Watched};
 use super::process::{self, KILLED, asked_to_stop};
 use super::progress::ProgressBoard;
-use super::saver::{Saver, is_own_exit};
+use super::saver::{Saver, saves_after_exit};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::attempts::running_attempts::Cause;
@@ -278,24 +278,17 @@ impl<'a> Run<'a> {
             match end {
                 RunEnd::Exited(status, _) if !status.success() => {
                     let failure = self.why(status, usage, killed_before).await;
-                    exit_code = status.code().filter(|code| failure.code == "exit_code" && is_own_exit(Some(*code)));
+                    let is_of_program =
+                        failure.code == "exit_code" || (self.work.extras.is_run && failure.exit_code != 0);
+                    exit_code = status.code().filter(|code| is_of_program && saves_after_exit(self.work, Some(*code)));
                     return Err(failure);
                 }
                 RunEnd::TimedOut | RunEnd::Stopped(_) => {
-                    let saves = self.work.extras.save_every.is_some()
-                        && !matches!(end, RunEnd::Stopped(cause) if !cause.allows_saving());
-                    let mut grace = self.job_type.stop_grace;
-                    if saves {
-                        saver.save_before_signal(&mut freezer).await;
-                        // Not every engine stops a paused container.
-                        freezer.resume().await;
-                        grace = self.work.grace_to_save(grace);
-                    }
-                    attached.draining(self.work, engine.stop(&self.name, grace)).await;
-                    if saves {
-                        exit_code =
-                            engine.state(&self.name).await.filter(|it| it.has_exited()).and_then(|it| it.exit_code);
-                    }
+                    exit_code = self.stop(&end, attached, &mut saver, freezer).await
+                }
+                RunEnd::Failed(_) if self.work.extras.is_run => {
+                    saver.save_before_signal(&mut freezer).await;
+                    freezer.resume().await;
                 }
                 _ => {}
             }
@@ -311,6 +304,27 @@ impl<'a> Run<'a> {
             _ => saver.save_ended(exit_code, false).await,
         }
         end
+    }
+
+    /// Returns the container's exit code if its files may be saved.
+    async fn stop(
+        &self,
+        end: &RunEnd,
+        attached: &mut Attached,
+        saver: &mut Saver<'_>,
+        mut freezer: pause::Freezer<'_>,
+    ) -> Option<i32> {
+        let (Self { work, name, .. }, engine, usual) = (self, &self.job_type.engine, self.job_type.stop_grace);
+        if work.extras.save_every.is_none() || matches!(end, RunEnd::Stopped(cause) if !cause.allows_saving(work)) {
+            attached.draining(work, engine.stop(name, usual)).await;
+            return None;
+        }
+        saver.save_before_signal(&mut freezer).await;
+        // Not every engine stops a paused container.
+        freezer.resume().await;
+        let grace = if matches!(end, RunEnd::Stopped(Cause::TooLarge)) { usual } else { work.grace_to_save(usual) };
+        attached.draining(work, engine.stop(name, grace)).await;
+        engine.state(name).await.filter(|state| state.has_exited())?.exit_code
     }
 
     /// Returns the container's id.

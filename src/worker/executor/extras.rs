@@ -13,10 +13,11 @@ use std::sync::atomic::AtomicBool;
 use ciro_base::secret::Secret;
 use ciro_base::tasks::Tasks;
 use ciro_blobs::blob_store::Pin;
-use ciro_blobs::outputs::{NOTICE, Outputs};
+use ciro_blobs::outputs::{NOTICE, Omitted, Outputs};
 use ciro_blobs::{archive, checkpoint};
 use ciro_domain::container::{Container, ImageOptions};
-use ciro_domain::files::{Attachment, FileRef};
+use ciro_domain::files::{Attachment, FileRef, is_reserved_variable, is_variable_name};
+use ciro_domain::project_run;
 
 use super::shared_tree::SharedTree;
 use super::workspace::{AttemptDir, allow_running};
@@ -66,6 +67,10 @@ pub struct Extras {
     pub save_grace: std::time::Duration,
     /// Whether the cluster takes checkpoints in parts, and records failed saves.
     pub takes_parts: bool,
+    /// Whether it also takes parts of a checkpoint that could be one file.
+    pub takes_small_parts: bool,
+    /// See [`project_run`].
+    pub is_run: bool,
     /// The leader's words on the checkpoint, for the job's log.
     pub checkpoint_notes: Vec<String>,
     /// The checkpoint to start from, and its bytes from their download until they are unpacked.
@@ -79,12 +84,18 @@ pub struct ClientVariables {
     /// With their defaults.
     pub env: BTreeMap<String, String>,
     pub secrets: Vec<String>,
+    /// The command runs clients' code, so they may set every variable that the worker does not reserve.
+    pub takes_any: bool,
 }
 
 impl ClientVariables {
     /// The variables with the client's values, without secrets.
     pub(super) fn values<'a>(&'a self, extras: &'a Extras) -> impl Iterator<Item = (&'a String, &'a String)> {
         self.env.iter().map(|(name, default)| (name, extras.env.get(name).unwrap_or(default)))
+    }
+
+    pub(super) fn allows(&self, name: &str) -> bool {
+        self.env.contains_key(name) || (self.takes_any && is_variable_name(name) && !is_reserved_variable(name))
     }
 }
 
@@ -94,7 +105,7 @@ impl Extras {
         let is_allowed = self.container.is_none()
             && (takes_attachments
                 || (self.attachments.is_empty() && self.parent_outputs.is_empty() && self.shared.is_empty()))
-            && self.env.keys().all(|name| allowed.env.contains_key(name))
+            && self.env.keys().all(|name| allowed.allows(name))
             && self.secrets.keys().all(|name| allowed.secrets.contains(name));
         let detail = "this worker does not accept the job's image, files, variables or secrets for its type";
         if is_allowed { Ok(()) } else { Err(Failure::retryable("input_forbidden", detail)) }
@@ -135,6 +146,18 @@ impl Extras {
             checkpoint::restore(&pin.path(), &outputs, stop).map_err(|error| not_unpacked("outputs", &error))
         };
         place.write(restore).await.map_err(|error| of_disk(&error))?
+    }
+
+    /// What checkpoints and the result lack on purpose. `seen_as` is the path by which the job knows its outputs.
+    pub(super) fn omitted(&self, seen_as: &Path) -> Omitted {
+        let beside = ciro_base::files::parent(seen_as);
+        let files = if self.container.is_some() { beside.to_owned() } else { beside.join("files") };
+        let trees = self.shared_trees.iter().filter(|_| self.save_every.is_some());
+        // A command can also see where its link to a tree leads.
+        Omitted {
+            shared: trees.flat_map(|(name, tree)| [files.join(name), tree.path()]).collect(),
+            is_run: self.is_run,
+        }
     }
 
     /// The text without secrets. That of an error goes into the cluster's log.
@@ -199,10 +222,11 @@ fn of_disk(error: &dyn std::fmt::Display) -> Failure {
 }
 
 /// The most bytes of a result that is a directory, and whether files beyond them are left out. They are not if only this
-/// worker's limit is too low, since another worker can deliver everything.
+/// worker's limit is too low, since another worker can deliver everything. A run has them in its final checkpoint.
 pub(super) fn result_limit(work: &Attempt, own_max: u64) -> (u64, bool) {
     let leaves_out_large = (1..=own_max).contains(&work.extras.file_max_bytes);
-    (if leaves_out_large { work.extras.file_max_bytes } else { own_max }, leaves_out_large)
+    let max_bytes = if leaves_out_large { work.extras.file_max_bytes } else { own_max };
+    if work.extras.is_run { (max_bytes.min(project_run::RESULT_MAX), true) } else { (max_bytes, leaves_out_large) }
 }
 
 /// Packs `directory`, which the job knew as `seen_as`, into the new file `path`, and returns that.
@@ -214,6 +238,7 @@ pub(super) async fn pack(
 ) -> Result<File, Failure> {
     let (max_bytes, leaves_out_large) = result_limit(work, max_bytes);
     let (log, saves) = (Arc::clone(&work.log), work.extras.save_every.is_some());
+    let omitted = work.extras.omitted(&seen_as);
     let no_room =
         |error: &dyn std::fmt::Display| Failure::retryable("output_no_room", format!("pack outputs: {error}"));
     let pack = move || {
@@ -222,7 +247,7 @@ pub(super) async fn pack(
             return Err(Failure::retryable("no_output", "the command has removed the directory {outputs}"));
         }
         let out = File::create_new(&path).map_err(|error| no_room(&error))?;
-        let outputs = Outputs { root: &directory, seen_as: &seen_as, max_bytes, leaves_out_large };
+        let outputs = Outputs { root: &directory, seen_as: &seen_as, max_bytes, leaves_out_large, omitted: &omitted };
         let left_out = outputs.pack(out).map_err(|error| match error {
             archive::Error::TooLarge(_) | archive::Error::TooMany => {
                 Failure::permanent("output_too_large", error.to_string())

@@ -45,8 +45,8 @@ pub(super) fn mark(directory: &Path) -> Vec<u8> {
 #[derive(Clone)]
 pub(super) struct JobProcesses {
     mark: Vec<u8>,
-    /// When the command started. No process of the attempt is older.
-    started: u64,
+    /// The command at its start. No process of the attempt is older.
+    command: Stat,
     /// The id of the command, its group and its session. `None` once another process could get that id.
     leader: Option<i32>,
     /// The live processes at the last scan. A live process is the only source of new ones, so empty is final.
@@ -59,8 +59,8 @@ impl JobProcesses {
     /// For a command that was just started in `directory`, and was not waited for yet.
     pub fn of_command(pid: i32, directory: &Path) -> Option<Self> {
         let (command, scanned_at) = (procfs::stat(pid)?, clock::instant());
-        let (mark, started) = (mark(directory), command.started);
-        Some(Self { mark, started, leader: Some(pid), live: vec![command], newest_pid: Some(pid), scanned_at })
+        let mark = mark(directory);
+        Some(Self { mark, command, leader: Some(pid), live: vec![command], newest_pid: Some(pid), scanned_at })
     }
 
     /// The processes that are alive now.
@@ -85,6 +85,11 @@ impl JobProcesses {
         // A stopped process could not use its grace.
         self.signal_all(&live, Signal::SIGCONT);
         let is_late = timeout(grace, self.until_ended(|_| true)).await.is_err();
+        self.kill_all().await;
+        is_late
+    }
+
+    async fn kill_all(&mut self) {
         let killed = async {
             // Again and again, because a process may fork between the scan and the signal.
             while let live @ [_, ..] = self.scan().await.as_slice() {
@@ -99,7 +104,20 @@ impl JobProcesses {
                 "processes of a job survive SIGKILL: they belong to another user, or wait for a disk"
             );
         }
-        is_late
+    }
+
+    /// Like [`Self::end_all`], but at first only the command itself gets SIGTERM. When it has exited, the others get the rest
+    /// of `grace`, and at most `others_grace`.
+    pub async fn end_command_first(&mut self, grace: Duration, others_grace: Duration) -> bool {
+        let (live, began) = (self.scan().await, clock::instant());
+        let command = self.command;
+        live.iter().filter(|process| is_same(process, &command)).for_each(|process| signal(process, Signal::SIGTERM));
+        self.signal_all(&live, Signal::SIGCONT);
+        if timeout(grace, self.until_ended(|process| is_same(process, &command))).await.is_err() {
+            self.kill_all().await;
+            return true;
+        }
+        self.end_all(others_grace.min(grace.saturating_sub(began.elapsed()))).await
     }
 
     /// Like [`Self::end_all`], for some processes of the last scan.
@@ -153,7 +171,9 @@ impl JobProcesses {
                 break;
             }
             let read = pids.drain(..).filter_map(procfs::stat);
-            young.extend(read.filter(|it| it.is_live_process && it.started >= self.started).map(|it| (it.pid, it)));
+            young.extend(
+                read.filter(|it| it.is_live_process && it.started >= self.command.started).map(|it| (it.pid, it)),
+            );
             self.live = self.members(&young, &known);
             if self.newest_pid.is_none() {
                 break;

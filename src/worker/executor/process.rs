@@ -3,6 +3,9 @@
 //! A run has ended when its output has ([`super::background`]). Then, or at its timeout or an order to stop, all its
 //! processes are ended ([`super::job_processes`]). Their pipes are read until the last is gone, so that a process that
 //! prints while it saves its work gets no SIGPIPE.
+//!
+//! The command of a [project's run](ciro_domain::project_run) is a runner, which looks after the other processes. So only
+//! it is told to end, and its exit ends the attempt.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -22,7 +25,7 @@ use super::extras::{self, ClientVariables};
 use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
-use super::saver::{Saver, is_own_exit};
+use super::saver::{Saver, saves_after_exit};
 use super::workspace::{AttemptDir, GroupNote};
 use super::{Attempt, AttemptResult, Failure, FailureScope, progress};
 use crate::attempts::running_attempts::Cause;
@@ -157,14 +160,15 @@ pub(super) async fn run(
     };
     let end = saver.during(&mut processes, run).await;
     let is_interrupted =
-        matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving());
-    if is_interrupted || matches!(end, RunEnd::Failed(status) if is_own_exit(status.code())) {
+        matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving(work));
+    if is_interrupted || matches!(end, RunEnd::Failed(status) if saves_after_exit(work, shell_code(status))) {
         saver.save_before_signal(&mut processes).await;
     }
     // The worker cannot write a small file of its own on a full disk.
     let is_disk_broken = matches!(end, RunEnd::Failed(_)) && !note.write().await;
-    let grace = if is_interrupted { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
-    let (exit_code, was_killed) = running.end(grace, &work.log).await;
+    let may_write = is_interrupted && !matches!(end, RunEnd::Stopped(Cause::TooLarge));
+    let grace = if may_write { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
+    let (exit_code, was_killed) = running.end(grace, program, work).await;
     if is_interrupted {
         saver.save_ended(exit_code, was_killed).await;
     } else if matches!(end, RunEnd::Succeeded(None)) {
@@ -248,6 +252,7 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
         .envs(cards.clone())
         .envs(&program.environment)
         .envs(variables())
+        .envs(work.extras.env.iter().filter(|(name, _)| program.client.allows(name)))
         .envs(work.extras.secrets.iter().map(|(name, value)| (name, value.expose())))
         // Reserved cards win over every other choice.
         .envs(cards.filter(|_| grant.resources.is_some()))
@@ -320,7 +325,10 @@ impl Running {
         };
         let exit = async {
             let status = child.wait().await.map_err(RunEnd::Lost)?;
-            if !status.success() {
+            if work.extras.is_run && file.is_some() {
+                // As an error, so that nothing waits for the end of the pipes.
+                return Err(if status.success() { RunEnd::Succeeded(None) } else { RunEnd::Failed(status) });
+            } else if !status.success() {
                 // A filter may still have the message that says why.
                 let closed = async { tokio::join!(stdout_state.until_closed(), stderr_state.until_closed()) };
                 let _ = tokio::time::timeout(QUIET, closed).await;
@@ -342,14 +350,23 @@ impl Running {
     }
 
     /// Ends what still runs. Returns the command's exit code as a shell gives it, and whether a process needed SIGKILL.
-    async fn end(mut self, grace: Duration, log: &AttemptLog) -> (Option<i32>, bool) {
+    async fn end(mut self, grace: Duration, program: &Program, work: &Attempt) -> (Option<i32>, bool) {
         let mut was_killed = false;
-        let end_all = async { was_killed = self.processes.end_all(grace).await };
-        pipes::drain_during(&mut self.stdout, &mut self.stderr, log, end_all).await;
+        let end_all = async {
+            was_killed = match work.extras.is_run {
+                true => self.processes.end_command_first(grace, program.stop_grace).await,
+                false => self.processes.end_all(grace).await,
+            };
+        };
+        pipes::drain_during(&mut self.stdout, &mut self.stderr, &work.log, end_all).await;
         // Reaps the command. If it has survived SIGKILL, the runtime does that later.
         let status = self.child.try_wait().ok().flatten();
-        (status.and_then(|status| status.code().or(status.signal().map(|signal| 128 + signal))), was_killed)
+        (status.and_then(shell_code), was_killed)
     }
+}
+
+fn shell_code(status: ExitStatus) -> Option<i32> {
+    status.code().or(status.signal().map(|signal| 128 + signal))
 }
 
 /// Waits for an order to stop. Never completes if the sender was dropped.

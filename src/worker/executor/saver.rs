@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -51,7 +51,7 @@ pub enum Saved {
 
 #[derive(Debug)]
 pub struct Checkpoint {
-    pub archive: Packed,
+    pub archive: Arc<Packed>,
     /// The attempt's run time until it was packed.
     pub used: Duration,
     pub left_out: Vec<PathBuf>,
@@ -68,6 +68,8 @@ pub struct Destination {
     pub began: Instant,
     pub stage: PathBuf,
     pub max_bytes: u64,
+    /// Set if a success needs its final checkpoint. Otherwise it waits for no save.
+    pub has_final: Arc<AtomicBool>,
 }
 
 /// Does nothing for a job without checkpoints.
@@ -86,13 +88,26 @@ pub(super) struct Saver<'a> {
 
 impl Cause {
     /// Whether the cluster may still take a checkpoint of an attempt that is stopped for this reason.
-    pub(super) fn allows_saving(self) -> bool {
-        matches!(self, Self::Cancelled | Self::Stopping)
+    pub(super) fn allows_saving(self, work: &Attempt) -> bool {
+        match self {
+            Self::Cancelled | Self::Stopping => true,
+            Self::LeaseLost | Self::TooLarge => work.extras.is_run,
+            Self::Replaced => false,
+        }
     }
 }
 
+/// Whether the files of a program that has failed are saved. A run's are also after a signal that asks it to end.
+pub(super) fn saves_after_exit(work: &Attempt, code: Option<i32>) -> bool {
+    is_own_exit(code) || (work.extras.is_run && is_terminated(code))
+}
+
+fn is_terminated(code: Option<i32>) -> bool {
+    code.is_some_and(|code| TERMINATED.contains(&code))
+}
+
 /// Whether a program has ended by itself. Shells and engines report a signal as a code above 128.
-pub(super) fn is_own_exit(code: Option<i32>) -> bool {
+fn is_own_exit(code: Option<i32>) -> bool {
     code.is_some_and(|code| !(129..=192).contains(&code))
 }
 
@@ -164,7 +179,9 @@ impl<'a> Saver<'a> {
         let doubtful = match (is_own_exit(exit_code), was_killed) {
             (true, false) => BTreeSet::new(),
             (true, true) => self.unfinished.clone(),
-            (false, false) if exit_code.is_some_and(|code| TERMINATED.contains(&code)) => self.unfinished.clone(),
+            (false, _) if is_terminated(exit_code) && (!was_killed || self.work.extras.is_run) => {
+                self.unfinished.clone()
+            }
             (false, _) => return,
         };
         self.save_now(doubtful, false).await;
@@ -174,12 +191,20 @@ impl<'a> Saver<'a> {
     /// the program asks for it.
     pub async fn save_unless_in_result(mut self, result_max: u64) {
         let (root, seen_as) = self.outputs.clone();
+        let omitted = self.work.extras.omitted(&seen_as);
         let is_needed = move |_: &AtomicBool| {
             root.join(ASKS_TO_SAVE).is_file()
-                || Outputs { root: &root, seen_as: &seen_as, max_bytes: result_max, leaves_out_large: true }
-                    .is_too_large()
+                || Outputs {
+                    root: &root,
+                    seen_as: &seen_as,
+                    max_bytes: result_max,
+                    leaves_out_large: true,
+                    omitted: &omitted,
+                }
+                .is_too_large()
         };
         if self.work.extras.takes_parts && self.place.write(is_needed).await.unwrap_or(false) {
+            self.work.extras.checkpoints_to.iter().for_each(|to| to.has_final.store(true, Ordering::Relaxed));
             self.until_copied().await;
             self.save_now(BTreeSet::new(), true).await;
             self.until_copied().await;
@@ -220,12 +245,15 @@ impl<'a> Saver<'a> {
     /// The `doubtful` files count as open for writing.
     async fn list(&mut self, pids: Vec<i32>, doubtful: BTreeSet<PathBuf>) -> Result<Listing, String> {
         let ((root, seen_as), disk) = (self.outputs.clone(), self.place.directory.clone());
+        let omitted = self.work.extras.omitted(&seen_as);
         let listing = self.with_stage(move |stage, max_bytes, _| {
             let written: BTreeMap<u64, Writing> = procfs::written_inodes(&pids, &disk)
                 .map_err(|error| archive::Error::Disk { path: "/proc".into(), error })?;
             let writing =
                 |name: &Path, inode| doubtful.get(name).map(|_| Writing::Plain).or(written.get(&inode).copied());
-            stage.list(&Outputs { root: &root, seen_as: &seen_as, max_bytes, leaves_out_large: false }, writing)
+            let outputs =
+                Outputs { root: &root, seen_as: &seen_as, max_bytes, leaves_out_large: false, omitted: &omitted };
+            stage.list(&outputs, writing)
         });
         listing.await.inspect(|listing| self.unfinished.clone_from(&listing.unfinished))
     }
@@ -236,7 +264,7 @@ impl<'a> Saver<'a> {
 
     async fn save(&mut self, listing: Listing, is_final: bool) -> Result<(), String> {
         let left_out = listing.left_out().cloned().collect();
-        let archive = self.pack(listing).await?;
+        let archive = Arc::new(self.pack(listing).await?);
         let used = self.work.extras.checkpoints_to.as_ref().map_or(Duration::ZERO, |to| to.began.elapsed());
         let (done, copy) = oneshot::channel();
         self.copy = Some(copy);

@@ -1,6 +1,7 @@
 //! Gets the checkpoints of attempts into the cluster. [`crate::executor`] packs them.
 //!
 //! An attempt stores its checkpoints one after the other. Coordinators can read one only while it is being stored.
+//! If the last one of a run fails, it is written among the worker's outputs, where its client can get it.
 //!
 //! Invariant: the directory `checkpoints` has files only while an attempt saves, or fetches a split checkpoint.
 
@@ -15,9 +16,10 @@ use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, SaveCheckpoint, file_request};
-use ciro_blobs::blob_store::{BlobStore, Missing};
+use ciro_blobs::blob_store::{self, BlobStore, Missing};
 use ciro_blobs::checkpoint::Packed;
 use ciro_domain::Digest;
+use ciro_domain::checkpoints::ATTEMPT_ENDED;
 use ciro_domain::checkpoints::history::TEXT_MAX;
 use ciro_domain::files::{FileRef, PARTS_MAX};
 use ciro_mesh::Lane;
@@ -36,6 +38,8 @@ const NOTICE_FAILURES_MAX: u32 = 4;
 /// Saves that can wait for their turn: that of an interval, and those before and after a stop.
 const WAITING_MAX: usize = 3;
 
+const READ_BYTES: u64 = 1 << 20;
+
 const STAGE: &str = "stage";
 
 /// The directory of checkpoints, and those that coordinators can read. Cheap to clone.
@@ -49,7 +53,7 @@ pub(crate) struct Store {
 
 #[derive(Debug)]
 struct Offer {
-    archive: Packed,
+    archive: Arc<Packed>,
     file: FileRef,
     parts: Vec<FileRef>,
     /// The place of each part in the archive, or of the whole if there are none.
@@ -80,7 +84,7 @@ impl Store {
     }
 
     /// Coordinators can read the archive until the offer is dropped.
-    async fn offer(&self, archive: Packed, file_max: u64) -> Result<Arc<Offer>, String> {
+    async fn offer(&self, archive: Arc<Packed>, file_max: Option<u64>) -> Result<Arc<Offer>, String> {
         let offer = Tasks::new().spawn_blocking(move || Offer::of(archive, file_max)).await;
         let offer = Arc::new(offer.map_err(|error| error.to_string())??);
         let mut offers = self.offers.lock();
@@ -91,8 +95,10 @@ impl Store {
 }
 
 impl Offer {
-    fn of(archive: Packed, file_max: u64) -> Result<Self, String> {
-        let places = archive.cut(file_max);
+    /// Without `file_max`, the archive is not cut.
+    fn of(archive: Arc<Packed>, file_max: Option<u64>) -> Result<Self, String> {
+        let whole = || std::iter::once(0..archive.size()).collect();
+        let places = file_max.map_or_else(whole, |file_max| archive.cut(file_max));
         if places.len() > PARTS_MAX {
             let size = archive.size();
             return Err(format!("{size} bytes need more than {PARTS_MAX} parts; ask for a higher files.max_file_mb"));
@@ -147,23 +153,29 @@ impl Checkpoints {
         }
         let (queue, saved) = mpsc::channel(WAITING_MAX);
         let stage = self.store.directory.join(format!("{}-{}.{STAGE}", work.key.0, work.key.1));
-        work.extras.checkpoints_to = Some(Destination { queue, began, stage, max_bytes });
+        work.extras.checkpoints_to = Some(Destination { queue, began, stage, max_bytes, has_final: Arc::default() });
         saved
     }
 
     /// Stores the checkpoints of an attempt until their sender is dropped.
-    pub async fn store_all(&self, work: &Attempt, mut queue: mpsc::Receiver<Saved>) {
+    pub async fn store_all(&self, work: &Attempt, mut queue: mpsc::Receiver<Saved>, outputs: &BlobStore) {
         let _active = Arc::clone(&self.attempts);
         let mut progress = Progress { file: work.extras.checkpoint, ..Progress::default() };
-        let mut last_failure = None;
+        // The archive of a run stays until the next save, since none may follow.
+        let (mut last_failure, mut unstored) = (None, None);
         while let Some(saved) = queue.recv().await {
             let number = progress.number + 1;
+            unstored = None;
             let stored = match saved {
                 Saved::Start(stamp) => {
                     progress.stamp = Some(stamp);
                     Ok(())
                 }
-                Saved::Checkpoint(checkpoint) => self.store(work, checkpoint, &mut progress).await,
+                Saved::Checkpoint(checkpoint) => {
+                    let stored = self.store(work, &checkpoint, &mut progress).await;
+                    unstored = (stored.is_err() && work.extras.is_run).then_some(checkpoint.archive);
+                    stored
+                }
                 Saved::Failed(why) => Err(why),
             };
             last_failure = stored.err();
@@ -172,15 +184,38 @@ impl Checkpoints {
                 self.report_failure(work, number, why).await;
             }
         }
-        if let Some(why) = last_failure {
-            let mut unsaved = self.unsaved.lock();
-            *unsaved = Unsaved { attempts: unsaved.attempts + 1, last_cause: text(work, &why) };
+        let Some(why) = last_failure else { return };
+        // After the end of its attempt, no job would name the archive.
+        if work.extras.is_run && !why.contains(ATTEMPT_ENDED) {
+            self.report_last_failure(work, progress.number, &why, unstored, outputs).await;
+        }
+        let mut unsaved = self.unsaved.lock();
+        *unsaved = Unsaved { attempts: unsaved.attempts + 1, last_cause: text(work, &why) };
+    }
+
+    async fn report_last_failure(
+        &self,
+        work: &Attempt,
+        number: u32,
+        why: &str,
+        archive: Option<Arc<Packed>>,
+        outputs: &BlobStore,
+    ) {
+        let mut notice = SaveCheckpoint { failure: text(work, why), is_last: true, ..request(work, number) };
+        if let Some(archive) = archive.filter(|archive| !archive.is_empty()) {
+            match keep(archive, outputs).await {
+                Ok(file) => notice.kept = Some(wire::file_to_proto(file)),
+                Err(error) => work.tell(&format!("the worker cannot keep the last checkpoint either: {error}")),
+            }
+        }
+        if let Err(why) = self.ask(notice, FAILURES_MAX).await {
+            tracing::warn!(job = %work.key.0, attempt = work.key.1, why, "cannot report that the last save has failed");
         }
     }
 
-    async fn store(&self, work: &Attempt, checkpoint: Checkpoint, progress: &mut Progress) -> Result<(), String> {
-        let Checkpoint { archive, used, left_out, is_final, _done } = checkpoint;
-        let (left_out, stamp) = (text(work, &names(&left_out)), archive.stamp());
+    async fn store(&self, work: &Attempt, checkpoint: &Checkpoint, progress: &mut Progress) -> Result<(), String> {
+        let Checkpoint { ref archive, used, ref left_out, is_final, .. } = *checkpoint;
+        let (left_out, stamp) = (text(work, &names(left_out)), archive.stamp());
         if std::mem::replace(&mut progress.left_out, left_out.clone()) != left_out && !left_out.is_empty() {
             work.tell(&format!(
                 "this checkpoint has an earlier version, or none, of {left_out}: such a file is open for writing, or \
@@ -192,8 +227,9 @@ impl Checkpoints {
         } else if archive.is_empty() || (progress.stamp == Some(stamp) && !is_final) {
             return Ok(());
         }
-        let file_max = if work.extras.takes_parts { work.extras.file_max_bytes } else { u64::MAX };
-        let offer = self.store.offer(archive, file_max).await?;
+        let file_max = work.extras.file_max_bytes;
+        let is_cut = work.extras.takes_small_parts || (work.extras.takes_parts && archive.size() > file_max);
+        let offer = self.store.offer(Arc::clone(archive), is_cut.then_some(file_max)).await?;
         if progress.file != Some(offer.file) || is_final {
             progress.number += 1;
             let save = SaveCheckpoint {
@@ -248,6 +284,21 @@ impl Checkpoints {
         }
         Err(why)
     }
+}
+
+/// Writes an archive among the worker's outputs.
+async fn keep(archive: Arc<Packed>, outputs: &BlobStore) -> Result<FileRef, blob_store::Error> {
+    // A write that must fail would first evict the outputs of other jobs.
+    if blob_store::footprint(archive.size()) > outputs.limit() {
+        return Err(blob_store::Error::Full(outputs.limit()));
+    }
+    let mut draft = outputs.draft().await?;
+    for (offset, length) in blob_store::parts(0..archive.size(), READ_BYTES) {
+        let archive = Arc::clone(&archive);
+        let read = Tasks::new().spawn_blocking(move || archive.read(offset..offset + u64::from(length))).await;
+        draft.write(&read.map_err(io::Error::other)??).await?;
+    }
+    draft.keep().await.map(|(sha256, size)| FileRef { sha256, size })
 }
 
 fn request(work: &Attempt, number: u32) -> SaveCheckpoint {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use ciro_base::tasks::Tasks;
 use ciro_base::{clock, wire};
 use ciro_blobs::blob_store::BlobStore;
+use ciro_blobs::checkpoint::is_checkpoint;
 use ciro_domain::{Digest, Timestamp};
 use parking_lot::Mutex;
 
@@ -170,7 +171,9 @@ impl Cleaner {
         let needed: BTreeSet<Digest> = needed.sha256.iter().filter_map(|digest| wire::digest(digest)).collect();
         // Listed again, because a job may have written the same output meanwhile.
         let spare = self.disk.outputs.stored_before(known_until).into_iter().filter(|digest| !needed.contains(digest));
-        spare.for_each(|digest| self.disk.outputs.discard(&digest));
+        // The cluster lacks a checkpoint that is kept here, and does not list it.
+        let is_kept = |digest: &Digest| self.disk.outputs.pin(digest).is_some_and(|pin| is_checkpoint(&pin.path()));
+        spare.filter(|digest| !is_kept(digest)).for_each(|digest| self.disk.outputs.discard(&digest));
         Some(())
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ciro_base::wire;
 use ciro_domain::container::ARCHITECTURE;
 use ciro_domain::extension::WorkerExtension;
-use ciro_domain::files::{AcceptedInputs, is_variable_name};
+use ciro_domain::files::{ANY_VARIABLE, AcceptedInputs, is_variable_name};
 
 use crate::config::{self, Layered};
 use crate::executor::{Action, JobTypeConfig};
@@ -76,7 +76,10 @@ pub(super) fn extensions(
     });
     let accepted =
         Some(accepted.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(WorkerExtension::AcceptedInputs);
-    let features = wire::FEATURES.into_iter().chain(of_prices).map(str::to_owned);
+    let takes_any =
+        job_types.values().any(|it| matches!(&it.action, Action::Command(program) if program.client.takes_any));
+    let features =
+        wire::FEATURES.into_iter().chain(of_prices).chain(takes_any.then_some(ANY_VARIABLE)).map(str::to_owned);
     let saving =
         job_types.iter().filter(|(_, it)| matches!(&it.action, Action::Command(program) if program.has_checkpoints));
     let features = features.chain(saving.map(|(kind, _)| ciro_domain::checkpoints::feature_of(kind)));

@@ -53,7 +53,11 @@ pub(super) fn program(
     let permanent_exit_codes = job.permanent_exit_codes.clone();
     let (path, arguments) = limits::wrapped(layered, kind, job, path, arguments)?;
     let stop_grace = stop_grace(layered, kind, job)?;
-    let client = ClientVariables { env: job.client_env.clone(), secrets: job.client_secrets.clone() };
+    let client = ClientVariables {
+        env: job.client_env.clone(),
+        secrets: job.client_secrets.clone(),
+        takes_any: job.runs_client_code,
+    };
     Ok(Program {
         path,
         arguments,

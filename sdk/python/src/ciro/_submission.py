@@ -58,6 +58,8 @@ class CommonOptions(TypedDict, total=False):
     save_every: int | str | datetime.timedelta
     save_grace: int | str | datetime.timedelta
     resume_from: JobId
+    resumable: bool
+    run: Mapping[str, str]
     after: JobId | Sequence[JobId] | None
     allow_failed_parents: bool
     env: Mapping[str, str | float]

@@ -106,3 +106,34 @@ fn a_type_without_a_sandbox_gets_only_jobs_with_a_token_in_a_closed_cluster() {
     lab.must(Command::Access(AccessCommand::CloseAdmission));
     assert_eq!([2, 5].map(|n| lab.award(job(n), 3)), [Ok(1), refused]);
 }
+
+#[test]
+fn a_type_without_a_sandbox_takes_any_variable_only_from_its_level_on_and_on_a_worker_that_says_so() {
+    let mut lab = lab();
+    lab.must(Command::RaiseLevel { to: 7 });
+    let client_code = WorkerExtension::RunsClientCode(vec![fixtures::spec().kind]);
+    let feature = WorkerExtension::Features(vec![crate::files::ANY_VARIABLE.to_owned()]);
+    let (new, older, sandboxed) = (2, 3, 4);
+    let both = vec![feature.clone(), client_code.clone()];
+    for (n, extensions) in [(new, both), (older, vec![client_code]), (sandboxed, vec![feature])] {
+        let mut offer = registration(n);
+        if let Command::RegisterWorker { capabilities, .. } = &mut offer {
+            capabilities.extensions = extensions.into();
+        }
+        lab.must(offer);
+    }
+    for (n, name) in (1..).zip(["RATE", "CIRO_GPUS", "CUDA_VISIBLE_DEVICES"]) {
+        let mut spec = fixtures::spec();
+        spec.set_extension(JobExtension::Env([(name.to_owned(), "1".to_owned())].into()));
+        let Command::Submit(mut submit) = fixture::submit(job(n), spec, fixtures::INPUT) else { panic!() };
+        submit.source = Source::Client(ClientId::of("ben"));
+        lab.must(Command::Submit(submit));
+    }
+    let refused = Err("worker_not_available");
+    assert_eq!(lab.award(job(1), new), refused);
+
+    lab.must(Command::RaiseLevel { to: crate::feature_level::RUNS });
+    assert_eq!(fixture::reread(&lab.0).worker(worker(new)), lab.0.worker(worker(new)));
+    assert_eq!([older, sandboxed].map(|n| lab.award(job(1), n)), [refused; 2]);
+    assert_eq!([1, 2, 3].map(|n| lab.award(job(n), new)), [Ok(1), refused, refused]);
+}

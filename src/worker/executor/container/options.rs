@@ -83,6 +83,8 @@ impl Creation<'_> {
             all.push(format!("--timeout={}", self.work.timeout.as_secs() + BACKSTOP_SECS));
         }
         all.extend((!self.has_network).then(|| "--network=none".to_owned()));
+        // An image may name another signal, which a runner does not expect.
+        all.extend(self.work.extras.is_run.then(|| "--stop-signal=SIGTERM".to_owned()));
         all.extend(self.user().into_iter().chain(self.limits()).chain(self.mounts()).chain(self.variables()));
         all.extend(self.devices.iter().cloned());
         all.push(format!("--workdir={}", self.workdir()));

@@ -1,0 +1,122 @@
+//! The entries of a job's outputs that no archive has, and that no notice names: its client has them already, or they are
+//! private.
+//!
+//! The job is paused while they are found, and may have many links. So a link costs one system call.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{DirEntry, File};
+use std::io::{self, Read as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Component, Path, PathBuf};
+
+use nix::fcntl::{OFlag, readlinkat};
+
+/// The file in which a run lists what its client has sent. Its records are `SIZE SP MTIME_NS SP PATH NUL`.
+const SENT: &str = ".ciro-sent";
+
+/// The files that a longer list names beyond this many bytes are saved.
+const SENT_BYTES_MAX: u64 = 32 << 20;
+
+const PRIVATE: [&str; 16] = [
+    ".git",
+    ".env",
+    ".envrc",
+    ".netrc",
+    ".ssh",
+    ".aws",
+    "id_rsa",
+    "id_ecdsa",
+    "id_ed25519",
+    ".bash_history",
+    ".zsh_history",
+    ".ash_history",
+    ".sh_history",
+    ".python_history",
+    ".lesshst",
+    ".viminfo",
+];
+const PRIVATE_PREFIX: &[u8] = b".env.";
+
+#[derive(Clone, Debug, Default)]
+pub struct Omitted {
+    /// The absolute paths by which the job knows its shared files. Links into them are omitted.
+    pub shared: Vec<PathBuf>,
+    /// Whether private names, and the unchanged files that the client has sent, are omitted too.
+    pub is_run: bool,
+}
+
+/// The size of a file, and its modification time in nanoseconds.
+type Version = (u64, i128);
+
+/// [`Omitted`], for one directory at one moment.
+pub(super) struct Filter<'a> {
+    omitted: &'a Omitted,
+    sent: BTreeMap<PathBuf, Version>,
+}
+
+impl<'a> Filter<'a> {
+    pub fn new(omitted: &'a Omitted, root: &Path) -> Self {
+        // Without a readable list, all files are saved.
+        let list = omitted.is_run.then(|| read_list(&root.join(SENT)).ok()).flatten().unwrap_or_default();
+        let sent = list.split_inclusive(|byte| *byte == 0).filter_map(parse_record).collect();
+        Self { omitted, sent }
+    }
+
+    /// Whether an entry of the open `directory` is omitted. `above` is the path of that below the root.
+    pub fn omits(&self, directory: &File, above: &Path, entry: &DirEntry) -> bool {
+        let name = entry.file_name();
+        if self.omitted.is_run && (is_private(&name) || (name == SENT && above.as_os_str().is_empty())) {
+            return true;
+        }
+        match entry.file_type() {
+            Ok(kind) if kind.is_symlink() && !self.omitted.shared.is_empty() => {
+                readlinkat(directory, name.as_os_str()).is_ok_and(|target| self.is_shared(Path::new(&target)))
+            }
+            Ok(kind) if kind.is_file() && !self.sent.is_empty() => {
+                self.is_unchanged(&above.join(name), || entry.metadata())
+            }
+            _ => false,
+        }
+    }
+
+    pub fn is_shared(&self, path: &Path) -> bool {
+        let leads_down = |rest: &Path| rest.components().all(|part| matches!(part, Component::Normal(_)));
+        self.omitted.shared.iter().any(|shared| path.strip_prefix(shared).is_ok_and(leads_down))
+    }
+
+    /// Whether a path below the root must not be saved through a link either.
+    pub fn hides(&self, name: &Path) -> bool {
+        self.omitted.is_run && (name.iter().any(is_private) || name == Path::new(SENT))
+    }
+
+    pub fn is_unchanged(&self, name: &Path, about: impl FnOnce() -> io::Result<std::fs::Metadata>) -> bool {
+        let Some(sent) = self.sent.get(name) else { return false };
+        about().is_ok_and(|about| {
+            let modified_ns = i128::from(about.mtime()) * 1_000_000_000 + i128::from(about.mtime_nsec());
+            about.is_file() && (about.len(), modified_ns) == *sent
+        })
+    }
+}
+
+fn is_private(name: &OsStr) -> bool {
+    PRIVATE.iter().any(|private| name == *private) || name.as_bytes().starts_with(PRIVATE_PREFIX)
+}
+
+/// The job has written the list, so it may be a link, a pipe, or huge.
+fn read_list(path: &Path) -> io::Result<Vec<u8>> {
+    let file = File::options().read(true).custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits()).open(path)?;
+    let mut list = Vec::new();
+    if file.metadata()?.is_file() {
+        file.take(SENT_BYTES_MAX).read_to_end(&mut list)?;
+    }
+    Ok(list)
+}
+
+fn parse_record(record: &[u8]) -> Option<(PathBuf, Version)> {
+    let mut fields = record.strip_suffix(b"\0")?.splitn(3, |byte| *byte == b' ');
+    let size = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    let modified_ns = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    Some((OsStr::from_bytes(fields.next()?).into(), (size, modified_ns)))
+}
