@@ -158,4 +158,5 @@ async fn setup_keeps_gpus_on_while_the_driver_fails_and_lets_downloads_fill_the_
     run(setup.env("PATH", format!("{}:/usr/bin:/bin", config.parent().unwrap().display())));
     let text = fs::read_to_string(config).unwrap();
     assert!(!text.contains("use_gpus") && text.contains(&format!("max_bytes = {}", 60_u64 << 30)), "{text}");
+    assert!(text.contains(&format!("store_bytes = {}", 60_u64 << 30)), "{text}");
 }

@@ -11,6 +11,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use ciro_base::files;
+use ciro_blobs::disk::{self, Space};
+use ciro_domain::files::Quotas;
 use ciro_mesh::Host;
 use nix::unistd::geteuid;
 use toml::{Table, toml};
@@ -27,6 +29,9 @@ const CONFIG: &str = "/etc/ciro-coordinator/node.toml";
 const VARIABLES: &str = "/etc/ciro-coordinator/node.env";
 const DATA_DIR: &str = "/var/lib/ciro-coordinator";
 const MESH_PORT: u16 = 4001;
+
+/// The highest value of `files.store_mb`.
+const STORE_MAX_MB: u64 = 1 << 30;
 
 const HEADER: &str =
     "# Written by `ciro-coordinator setup`. `ciro-coordinator generate-config production -` shows all keys.\n";
@@ -55,7 +60,9 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     check_ports(args.api_port)?;
     let host = args.address.clone().map_or_else(own_address, Ok)?;
     let config = Path::new(CONFIG);
-    write(config, &configuration(&host, args.api_port)).map_err(|error| cannot("write", config, &error))?;
+    let store_mb = store_mb(data_space()?);
+    write(config, &configuration(&host, args.api_port, store_mb)).map_err(|error| cannot("write", config, &error))?;
+    say(&format!("Stored files, such as data and checkpoints, may take {store_mb} MiB. files.store_mb changes that."));
     say("Starting the service…");
     let started = service_manager::run("systemctl", &["enable", "--now", SERVICE]);
     started.map_err(|failure| failure.hint("see: journalctl -u ciro-coordinator"))?;
@@ -117,7 +124,19 @@ fn own_address() -> Result<String, Failure> {
     found.map(|address| address.ip().to_string()).map_err(unknown)
 }
 
-fn configuration(host: &str, api_port: u16) -> String {
+/// The volume on which the node will keep its data.
+fn data_space() -> Result<Space, Failure> {
+    let existing = Path::new(DATA_DIR).ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
+    disk::space(existing).map_err(|error| cannot("measure the free space of", existing, &error))
+}
+
+/// Half of what is free, and no less than a node takes without this setting.
+fn store_mb(space: Space) -> u64 {
+    let usual = Quotas::default().total_bytes.min(space.total_bytes / 4);
+    ((space.free_bytes / 2).max(usual) >> 20).min(STORE_MAX_MB)
+}
+
+fn configuration(host: &str, api_port: u16, store_mb: u64) -> String {
     let (protocol, in_url, any) = match host.parse() {
         Ok(IpAddr::V4(_)) => ("ip4", host.to_owned(), "0.0.0.0"),
         Ok(IpAddr::V6(_)) => ("ip6", format!("[{host}]"), "[::]"),
@@ -128,6 +147,7 @@ fn configuration(host: &str, api_port: u16) -> String {
          [api]\nbind = \"{any}:{api_port}\"\npublic_url = \"https://{in_url}:{api_port}\"\n\n\
          [network]\nexternal_addresses = [\n  \"/{protocol}/{host}/tcp/{MESH_PORT}\",\n  \
          \"/{protocol}/{host}/udp/{MESH_PORT}/quic-v1\",\n]\n\n\
+         [files]\nstore_mb = {store_mb}\n\n\
          [cluster]\nclosed = true\ntokens = \"required\"\n"
     )
 }
@@ -148,7 +168,7 @@ mod tests {
     fn the_configuration_is_valid_and_closed_for_every_kind_of_address() {
         for address in ["server.example", "192.0.2.1", "2001:db8::1"] {
             let file = tempfile::NamedTempFile::new().unwrap();
-            fs::write(&file, configuration(&host(address).unwrap(), 8443)).unwrap();
+            fs::write(&file, configuration(&host(address).unwrap(), 8443, STORE_MAX_MB)).unwrap();
             let (config, _) = Config::load(&Sources { file: Some(file.path().into()), ..Sources::default() }).unwrap();
             assert!(config.cluster.closed && config.api.bind.ip().is_unspecified());
             assert_eq!(config.warnings(), [""; 0]);
@@ -157,9 +177,15 @@ mod tests {
     }
 
     #[test]
+    fn the_store_gets_half_of_the_free_disk_and_never_less_than_by_default() {
+        let gib = |total: u64, free: u64| store_mb(Space { total_bytes: total << 30, free_bytes: free << 30 }) >> 10;
+        assert_eq!([gib(1_000, 800), gib(1_000, 30), gib(40, 10), gib(1 << 30, 1 << 30)], [400, 20, 10, 1 << 20]);
+    }
+
+    #[test]
     fn only_a_file_without_settings_of_the_operator_is_replaced() {
         let packaged = include_str!("../../../deploy/etc/node.toml");
-        assert!(is_replaceable(packaged) && is_replaceable(&configuration("a", 8080)));
+        assert!(is_replaceable(packaged) && is_replaceable(&configuration("a", 8080, 1)));
         assert!(!is_replaceable(&format!("{packaged}expect = 3\n")));
     }
 }

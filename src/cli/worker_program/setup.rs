@@ -25,8 +25,11 @@ use crate::node::service_manager::has_systemd;
 use crate::submit::mebibytes;
 use crate::terminal::output::{self, say};
 
-/// The highest value of `inputs.cache_bytes`.
+/// The highest value of `inputs.cache_bytes` and `outputs.store_bytes`.
 const CACHE_MAX_MB: i64 = 1 << 20;
+
+/// The lowest value of `outputs.store_bytes` that holds an output of the usual limit.
+const OUTPUTS_MIN_MB: i64 = 100;
 
 const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
 
@@ -368,6 +371,7 @@ fn ask_disk(interview: &mut Interview, flags: &Setup, data_dir: &Path) -> Result
         for key in ["max_bytes", "cache_bytes"] {
             draft.set("inputs", key, size.min(CACHE_MAX_MB) << 20);
         }
+        draft.set("outputs", "store_bytes", size.clamp(OUTPUTS_MIN_MB, CACHE_MAX_MB) << 20);
         Ok(())
     })
 }
@@ -402,5 +406,10 @@ pub(super) fn write(answers: &Answers) -> Result<PathBuf, Failure> {
 fn summary(Answers { settings, config, .. }: &Answers) -> Result<(), Failure> {
     output::line(&format!("\nThe configuration is {}. Prices: {}.", config.display(), settings.price_list.describe()))?;
     output::line(&format!("Hours: {}.", settings.owner.hours.describe()))?;
+    output::line(&format!(
+        "Disk: {} MiB, which the files of jobs (inputs.cache_bytes) and their results and checkpoints \
+         (outputs.store_bytes) share.",
+        settings.file.limits.disk_mb
+    ))?;
     output::line(&format!("The worker keeps its key in {}.", settings.data_dir.display()))
 }
