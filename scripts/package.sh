@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes a .deb and a .tar.gz of this checkout, each with a checksum file. Installs what it needs.
+# Makes a .deb, a .tar.gz and the Python wheel of this checkout, each with a checksum file. Installs what it needs.
 #
 #   scripts/package.sh [--out DIR]     by default into dist/
 #
@@ -11,6 +11,7 @@ set -euo pipefail
 
 GLIBC=2.31
 ZIG=(ziglang==0.17.1 cargo-zigbuild==0.24.1)
+FLIT=flit_core==3.12.0
 PROGRAMS=(ciro-coordinator ciro-worker)
 
 git_here() { [ -e "$ROOT/.git" ] && git -C "$ROOT" "$@" 2>/dev/null; }
@@ -76,6 +77,17 @@ lay_out() {
   cp "$ROOT/LICENSE" "$share/doc/ciro-coordinator/copyright"
 }
 
+# make_wheel PREFIX OUT: the Python package. The other two files carry it too, because `invite` tells people to send it.
+make_wheel() {
+  local tools wheel share=$1/share/ciro-coordinator
+  tools=$(python_tools flit "$FLIT")
+  mkdir -p "$share"
+  "$tools/python" -m flit_core.wheel --outdir "$share" "$ROOT/sdk/python" >/dev/null || die "the wheel was not built, see above"
+  wheel=$(basename "$share"/*.whl)
+  install -m 644 "$share/$wheel" "$2"
+  checksum "$2/$wheel"
+}
+
 # make_archive WORK VERSION OUT
 make_archive() {
   local name
@@ -128,6 +140,7 @@ main() {
   step "packing version $version"
   mkdir -p "$out"
   lay_out "$WORK/usr"
+  make_wheel "$WORK/usr" "$out"
   make_archive "$WORK" "$version" "$out"
   make_deb "$WORK" "$version" "$out"
 }

@@ -7,3 +7,4 @@ pub(crate) mod invite;
 pub(crate) mod token;
 pub(crate) mod trust;
 pub(crate) mod uninvite;
+mod wheel;

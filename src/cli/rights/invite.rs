@@ -7,6 +7,7 @@ use ciro_base::{operator_files, text_input};
 use ciro_domain::access::Invitation;
 use serde_json::{Value, json};
 
+use super::wheel;
 use crate::Remote;
 use crate::cluster::members::{rows, seconds};
 use crate::connection::client::{Call, Client, fresh};
@@ -91,6 +92,7 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
     }
     if !args.worker_only {
         say("  ciro-coordinator login LINE      to submit jobs; or Client(\"LINE\") in Python");
+        say(&wheel::instructions());
     }
     warn_of_limits(args, &answer);
     Ok(())
