@@ -116,12 +116,12 @@ def test_a_private_index_wins_and_its_credentials_stay_here(server, caplog, key)
     assert names == ["metrics-1"] and b"hunter2" not in archive and "hunter2" not in caplog.text + str(raised.value)
 
 
-def test_a_step_back_is_told_without_a_build_and_the_variant_of_torch_stays(server, caplog, tmp_path):
+def test_a_step_back_after_a_failed_build_is_told_and_the_variant_of_torch_stays(server, caplog):
     publish("public", "rouge", "1")
     with tarfile.open("www/public/rouge/rouge-2.tar.gz", "w:gz") as tar:
-        Path("setup.py").write_text(f"open({str(tmp_path / 'built')!r}, 'w')")
+        Path("setup.py").write_text("raise SystemExit('no compiler')")
         tar.add("setup.py", "rouge-2/setup.py")
-    assert sent("rouge")[1] == ["rouge-1"] and "not the newest, 2" in caplog.text and not Path("built").exists()
+    assert sent("rouge")[1] == ["rouge-1"] and "not the newest, 2" in caplog.text
     install_here(publish("public", "torch", "2+cpu", "2+cu128", "2", "3")[0])
     publish("public", "trainer", "1", needs=["torch"])
     assert sent("torch")[1] == ["torch-2+cpu"] and sent("trainer")[1] == ["torch-2+cpu", "trainer-1"]

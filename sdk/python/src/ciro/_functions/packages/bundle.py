@@ -4,9 +4,7 @@ uv does it, because pip would choose the dependencies of the client's own system
 cloudpickle. It has no trace of the client: no path, no time, and no URL of an index.
 """
 
-import contextlib
 import functools
-import hashlib
 import importlib.metadata
 import json
 import os
@@ -14,20 +12,20 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import cloudpickle
 
 from ..._errors import CiroError
+from ..._transport import log
 from ..._tree import Tree
 from ..._uploads import digest_of
-from . import gpus, installed
+from . import cache, gpus, installed
 from .indexes import Uv, UvFailed
 from .requirements import Requirements
-from .resolver import Resolver
+from .resolver import Choice, Resolver
 
 NAME = ".ciro-packages"
 VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
@@ -55,7 +53,7 @@ def prepare(packages: Sequence[str | os.PathLike[str]], platform: str, needs_gpu
         raise CiroError(
             "packages",
             f"the packages cannot be installed for Python {VERSION} on Linux {platform}:\n{error}",
-            _advice_on(str(error)),
+            advice_on(str(error), "image="),
         ) from None
     items, modules, torch = json.loads((home / "items.json").read_text())
     if needs_gpu:
@@ -64,25 +62,21 @@ def prepare(packages: Sequence[str | os.PathLike[str]], platform: str, needs_gpu
 
 
 def find_cached(sha256: str) -> Path | None:
-    return next(_cache().glob(f"*/{sha256}"), None) if sha256.isalnum() else None
+    return next(cache.directory().glob(f"*/{sha256}"), None) if sha256.isalnum() else None
 
 
-def _cache() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
-
-
-def _advice_on(message: str) -> str:
+def advice_on(message: str, image_option: str) -> str:
     if "index-strategy" in message:
         return (
             "A package comes from the first index that has its name. Name the URL of the wheel that you need in place "
             "of its index. If you trust all indexes equally, set the variable UV_INDEX_STRATEGY=unsafe-best-match."
         )
-    if re.search("wheel|[Bb]uilding|source distribution", message):
+    if re.search("wheel|[Bb]uild|source distribution", message):
         return (
-            "Each needs a wheel. Name a version that has one, or the path of a wheel that you have built with "
-            "`pip wheel`, or install the package in an image of your own and pass image=."
+            "A compiled package needs a wheel. Name a version that has one, or the path of a wheel that you have built "
+            f"on Linux with `pip wheel`, or install the package in an image of your own and pass {image_option}."
         )
-    return "Correct that requirement, or install the packages in an image of your own and pass image=."
+    return f"Correct that requirement, or install the packages in an image of your own and pass {image_option}."
 
 
 def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Path, bool]:
@@ -90,54 +84,51 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
 
     Returns the directory, and whether PyTorch's variant is pinned.
     """
-    cache = _cache()
     uv = Uv(wanted.directory()) if wanted else None
     sources = [sorted(wanted.lines), wanted.options(), wanted.stamp, uv and uv.stamp, platform, VERSION, _CACHE_FORMAT]
-    choice = list[Any]()
-    if uv:
-        chosen = cache / _key(sources, needs_gpu, {name: it.version for name, it in installed.everything().items()})
-        if not chosen.exists():
-            with _draft_in(cache) as draft:
-                (draft / "choice").write_text(json.dumps(Resolver(wanted, uv, platform, needs_gpu, draft).resolve()))
-                (draft / "choice").replace(chosen)
-        choice = json.loads(chosen.read_text())
+    choice = _chosen(wanted, uv, platform, needs_gpu, sources) if uv else None
     # The names and versions of packages from an index are in the choice, whichever of them were asked for.
-    others = [line for line in sorted(wanted.lines) if not re.fullmatch(r"\w[\w.-]*(\[.*\])?(==[\w.+!]+)?", line)]
-    home = cache / _key([others, *sources[1:]], choice, cloudpickle.__version__, _runner_digest())
-    if not home.exists():
-        with _draft_in(cache) as draft:
-            if uv:
-                Resolver(wanted, uv, platform, needs_gpu, draft).install(
-                    choice[0], choice[1], choice[3], draft / "tree"
-                )
+    others = [line for line in sorted(wanted.lines) if not is_plain(line)]
+    chosen = [*choice[:4], *filter(None, [choice.built])] if choice else []
+    name = cache.key([others, *sources[1:]], chosen, cloudpickle.__version__, _runner_digest())
+    if not (cache.directory() / name).exists():
+        with cache.draft() as draft:
+            if uv and choice:
+                Resolver(wanted, uv, platform, needs_gpu, draft).install(choice, draft / "tree")
             _complete(draft / "tree")
-            _pack(draft / "tree", draft / "items")
-            # Another process may have been faster.
-            with contextlib.suppress(OSError):
-                (draft / "items").rename(home)
-    return home, bool(choice and choice[2])
+            modules = sorted({path.name.partition(".")[0] for path in (draft / "tree").iterdir()})
+            torch = gpus.torch_in(draft / "tree")
+            items = pack(draft / "tree", NAME, draft / "items")
+            (draft / "items/items.json").write_text(json.dumps([items, modules, torch]))
+            cache.keep(draft / "items", name)
+    return cache.directory() / name, bool(choice and choice.is_variant_pinned)
 
 
-@contextlib.contextmanager
-def _draft_in(cache: Path) -> Iterator[Path]:
-    cache.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=cache) as name:
-        yield Path(name)
+def _chosen(wanted: Requirements, uv: Uv, platform: str, needs_gpu: bool, sources: object) -> Choice:
+    versions = {name: it.version for name, it in installed.everything().items()}
+    path = cache.directory() / cache.key(sources, needs_gpu, versions)
+    if not path.exists():
+        with cache.draft() as draft:
+            choice = Resolver(wanted, uv, platform, needs_gpu, draft).resolve()
+            for note in choice.notes:
+                log.warning("%s", note)
+            (draft / "choice").write_text(json.dumps(choice))
+            (draft / "choice").replace(path)
+    return Choice(*json.loads(path.read_text()))
 
 
-def _key(*parts: object) -> str:
-    return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:32]
+def is_plain(line: str) -> bool:
+    """Whether a requirement says no more than a name and a version."""
+    return bool(re.fullmatch(r"\w[\w.-]*(\[.*\])?(==[\w.+!]+)?", line))
 
 
 @functools.cache
 def _runner_digest() -> str:
-    return _key(*(path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))))
+    return cache.key(*(path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))))
 
 
 def _complete(tree: Path) -> None:
-    _remove_editable(tree)
-    _replace_launchers(tree)
-    _remove_traces(tree)
+    make_portable(tree)
     # Pickles need the client's cloudpickle.
     shutil.rmtree(tree / "cloudpickle", ignore_errors=True)
     compiled = shutil.ignore_patterns("__pycache__")
@@ -145,8 +136,18 @@ def _complete(tree: Path) -> None:
     shutil.copytree(_ON_WORKER, tree, ignore=compiled, dirs_exist_ok=True)
     # A real package of that name wins over this module.
     (tree / "stand_in.py").rename(tree / "ciro.py")
-    # An archive has no times. Some packages have files that do not compile, which is no error.
-    options = ["-qq", "-j0", "--invalidation-mode=unchecked-hash", "-d", NAME, str(tree)]
+    compile_modules(tree, NAME)
+
+
+def make_portable(tree: Path) -> None:
+    _remove_editable(tree)
+    _replace_launchers(tree)
+    _remove_traces(tree)
+
+
+def compile_modules(tree: Path, top: str) -> None:
+    """An archive has no times. Some packages have files that do not compile, which is no error."""
+    options = ["-qq", "-j0", "--invalidation-mode=unchecked-hash", "-d", top, str(tree)]
     env = {**os.environ, "PYTHONPYCACHEPREFIX": ""}
     subprocess.run([sys.executable, "-m", "compileall", *options], env=env, capture_output=True)
 
@@ -183,18 +184,17 @@ def _remove_traces(tree: Path) -> None:
         record.write_bytes(re.sub(rb"(?m)^((?:\.\./)*bin/[^,]*),.*", rb"\1,,", text))
 
 
-def _pack(directory: Path, to: Path) -> None:
-    modules = sorted({path.name.partition(".")[0] for path in directory.iterdir()})
-    torch = gpus.torch_in(directory)
+def pack(directory: Path, top: str, to: Path) -> list[dict[str, Any]]:
+    """Returns the items of `shared`, and moves their files to `to`, named by their digests."""
     tree, archive, items = Tree(directory, False, [], reports=False), directory.with_suffix(".tar"), []
     # A file that is sent by itself is not executable.
-    large = tree.take_large(NAME, keeps=lambda path: path.parent.name == "bin")
+    large = tree.take_large(top, keeps=lambda path: path.parent.name == "bin")
     with archive.open("wb") as written:
         tree.pack(written)
     to.mkdir()
-    for name, path in [(NAME, archive), *large]:
+    for name, path in [(top, archive), *large]:
         with path.open("rb") as file:
             sha256, size = digest_of(file)
         path.replace(to / sha256)
-        items.append({"name": name, "sha256": sha256, "size": size, "unpack": name == NAME})
-    (to / "items.json").write_text(json.dumps([items, modules, torch]))
+        items.append({"name": name, "sha256": sha256, "size": size, "unpack": name == top})
+    return items

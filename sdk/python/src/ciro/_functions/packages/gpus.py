@@ -48,6 +48,7 @@ NO_KERNELS = (
     "B200, PyTorch needs +cu128 (torch 2.7 to 2.11) or +cu130 (from torch 2.9), as in "
     'packages=["torch==2.9.0+cu128"]. On a GPU below 7.5, it needs +cu126.'
 )
+_CPU_BUILD = 'Name a build with CUDA, such as packages=["torch==2.9.0+cu128"], or leave out the index for the CPU.'
 
 
 def torch_in(tree: Path) -> Torch | None:
@@ -66,13 +67,12 @@ def needs_gpu(options: FunctionOptions) -> bool:
     return has_memory or any(map(resources.get, ["gpus", "gpu_model", "min_cuda", "min_compute_capability"]))
 
 
-def check_build(torch: Torch | None, is_pinned: bool) -> None:
-    """For a function with a GPU. A build without CUDA would run on the CPU, and the GPU would still be paid."""
+def check_build(torch: Torch | None, is_pinned: bool, subject: str = "function", hint: str = _CPU_BUILD) -> None:
+    """For a job with a GPU. A build without CUDA would run on the CPU, and the GPU would still be paid."""
     if not torch or torch["cuda"]:
         return
-    detail = f"the function reserves a GPU, but workers would get torch {torch['version']}, which cannot use one"
+    detail = f"the {subject} reserves a GPU, but workers would get torch {torch['version']}, which cannot use one"
     if not is_pinned:
-        hint = 'Name a build with CUDA, such as packages=["torch==2.9.0+cu128"], or leave out the index for the CPU.'
         raise CiroError("packages", detail, hint)
     log.warning("%s; it is sent because it is pinned", detail)
 

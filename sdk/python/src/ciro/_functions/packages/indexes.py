@@ -13,7 +13,7 @@ import re
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from uv import find_uv_bin
@@ -53,14 +53,14 @@ class Uv:
             [stamp_of(Path(place)) for place in self._env.get("UV_FIND_LINKS", "").split(",") if place],
         ]
 
-    def run(self, *arguments: str | Path) -> str:
+    def run(self, *arguments: str | Path, env: Mapping[str, str] = {}) -> str:
         """Returns standard output, and passes on the announcements of large downloads."""
         command = [find_uv_bin(), *map(str, arguments[:2]), *self._flags, *map(str, arguments[2:])]
         with tempfile.TemporaryFile("w+", encoding="utf-8") as output:
             with subprocess.Popen(
                 command,
                 cwd=self._directory,
-                env=self._env,
+                env={**self._env, **env},
                 stdout=output,
                 stderr=subprocess.PIPE,
                 encoding="utf-8",

@@ -26,6 +26,11 @@ def normalized(name: str) -> str:
     return re.sub("[-_.]+", "-", name).lower()
 
 
+def is_of_conda(package: Installed) -> bool:
+    """Such a package names the directory in which it was built, but is a release like those of an index."""
+    return (package.distribution.read_text("INSTALLER") or "").strip() == "conda"
+
+
 def is_installed_path(path: Path) -> bool:
     return bool({"site-packages", "dist-packages"} & set(path.parts))
 

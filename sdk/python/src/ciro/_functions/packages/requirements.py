@@ -88,6 +88,8 @@ class Requirements:
         option, value = found.groups() if (found := _OPTION.fullmatch(line)) else ("", line)
         if local := re.fullmatch(r"([\w.-]+\s*@\s*)?file://(/[^\s#]+)\S*", value):
             value = urllib.parse.unquote(local[2])
+        if option in ("-e", "--editable") and "://" in value:
+            line = value
         if line == "--pre":
             self.allows_prereleases = True
         elif "://" in value or (not option and not _names_file(value.partition("[")[0], origin)):
@@ -97,7 +99,7 @@ class Requirements:
             self.stamp.append(stamp_of(base / value))
             self.lines.append(f"-f {(base / value).absolute().as_uri()}")
         elif option in ("-c", "--constraint"):
-            self.stamp.append(_text_of(base / value))
+            self.stamp.append(text_of(base / value))
             self.lines.append(f"-c {(base / value).absolute()}")
         elif option in ("-r", "--requirement"):
             self._add_file(base / value)
@@ -118,19 +120,19 @@ class Requirements:
             self.lines.append(path.as_uri() + extras)
         elif path.name == "uv.lock":
             self.locks.append(path)
-            if _has_table(path.with_name("pyproject.toml"), "project"):
+            if has_table(path.with_name("pyproject.toml"), "project"):
                 self._add_file(path.parent, extras)
         elif path.name == "pyproject.toml":
             self._add_project(path, extras)
         else:
-            for number, line in _logical_lines(_text_of(path)):
+            for number, line in _logical_lines(text_of(path)):
                 self._add_line(line, path.parent, f"{path}, line {number}")
 
     def _add_project(self, path: Path, extras: str) -> None:
-        if not _has_table(path, "project") and path.with_name("uv.lock").is_file():
+        if not has_table(path, "project") and path.with_name("uv.lock").is_file():
             return self._add_file(path.with_name("uv.lock"))
-        if not _has_table(path, "project") or re.search(
-            r"""(?m)^dynamic\s*=\s*\[[^]]*["']dependencies""", _text_of(path)
+        if not has_table(path, "project") or re.search(
+            r"""(?m)^dynamic\s*=\s*\[[^]]*["']dependencies""", text_of(path)
         ):
             hint = f"{_FREEZE} or `poetry export`."
             raise CiroError("packages", f"{path} does not list its dependencies under [project]", hint)
@@ -140,8 +142,10 @@ class Requirements:
 
 
 def _is_file(text: str) -> bool:
-    is_package = text.lower() == _NO_FILE or installed.normalized(text) in installed.everything()
-    return bool(_FILE.fullmatch(text) or re.match(r"\.{1,2}\\|[A-Za-z]:[\\/]", text)) and not is_package
+    if not _FILE.fullmatch(text) and not re.match(r"\.{1,2}\\|[A-Za-z]:[\\/]", text):
+        return False
+    may_be_name = bool(re.fullmatch(r"\w[\w.-]*", text))
+    return not may_be_name or (text.lower() != _NO_FILE and installed.normalized(text) not in installed.everything())
 
 
 def _names_file(text: str, origin: str) -> bool:
@@ -154,8 +158,8 @@ def _has_setup(directory: Path) -> bool:
     return (directory / "setup.py").exists() or (directory / "setup.cfg").exists()
 
 
-def _has_table(path: Path, name: str) -> bool:
-    return not path.is_file() or bool(re.search(rf"(?m)^\s*\[{name}[].]", _text_of(path)))
+def has_table(path: Path, name: str) -> bool:
+    return not path.is_file() or bool(re.search(rf"(?m)^\s*\[{name}[].]", text_of(path)))
 
 
 def _as_pip_reads(line: str, origin: str) -> str:
@@ -176,7 +180,7 @@ def _is_foreign(path: Path) -> bool:
     )
 
 
-def _text_of(path: Path) -> str:
+def text_of(path: Path) -> str:
     """PowerShell writes UTF-16."""
     content = path.read_bytes()
     return content.decode(
