@@ -1,0 +1,111 @@
+"""Reads which modules, files and programs a source file mentions. No code runs, and a file need not be valid.
+
+Invariant: a file is read again unless its size, its times and its inode are those of the last reading, and it was not
+being written at that moment.
+"""
+
+import os
+import re
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from ..._functions.packages import cache
+from . import remembered
+
+CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
+_FORMAT = 1
+# A larger file is data, unless it is Python.
+_BYTES_MAX = 256 << 10
+# Some file systems have coarse times, so a file that is younger may change again unnoticed.
+_SETTLED_NS = 2_000_000_000
+
+_COMMENT_OR_STRING = re.compile(
+    r"""#[^\n]*|\"\"\"(?:[^"\\]|\\.|"(?!""))*\"\"\"|'''(?:[^'\\]|\\.|'(?!''))*'''"""
+    r"""|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'""",
+    re.DOTALL,
+)
+_IMPORT = re.compile(r"(?m)(^|[;:])([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+)?import\b[ \t]*(\([^)]*\)|[^\n;]*)")
+_LOADS_BY_NAME = re.compile(
+    r"\b(import_module|__import__|spec_from_file_location|run_path|run_module)\b|(?<!\.)\bexec\("
+)
+_NAMED_IMPORT = re.compile(r"""\b(?:import_module|__import__|importorskip)\(\s*['"]([\w.]+)['"]""")
+_STARTS_PROGRAMS = re.compile(r"\b(subprocess|os\.system)\b")
+_DOTTED = re.compile(r"(?<![\w./-])[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+(?![\w/-])")
+_WORD = re.compile(r"[\w./+-]+")
+
+
+class Mentions(NamedTuple):
+    # A relative one starts with dots. `from a import b` gives a.b.
+    imports: list[str]
+    # The modules that it imports at its top level, under no condition.
+    required: list[str]
+    # Dotted names in strings, such as torch.optim.Adam.
+    names: list[str]
+    # What may be a program, a file or a module of a command.
+    words: list[str]
+    # Whether it imports modules whose names are known only when it runs.
+    loads_by_name: bool
+
+
+class Reader:
+    def __init__(self, root: Path) -> None:
+        self._root = str(root)
+        self._name = cache.key("mentions", self._root, _FORMAT)
+        self._known = remembered.load(self._name) or {}
+        self._has_changed = False
+
+    def read(self, file: str) -> Mentions:
+        """`file` is relative to the root."""
+        path = os.path.join(self._root, file)
+        about = os.stat(path)
+        stamp = [about.st_size, about.st_mtime_ns, about.st_ctime_ns, about.st_ino]
+        if file in self._known and self._known[file][0] == stamp:
+            return Mentions(*self._known[file][1])
+        is_settled = time.time_ns() - about.st_mtime_ns > _SETTLED_NS
+        is_read = about.st_size <= _BYTES_MAX or file.endswith((".py", ".ipynb"))
+        mentions = _in_file(file, Path(path).read_text("utf-8-sig", "replace") if is_read else "")
+        if is_settled:
+            self._known[file] = stamp, mentions
+            self._has_changed = True
+        return mentions
+
+    def remember(self) -> None:
+        if self._has_changed:
+            remembered.store(self._name, self._known)
+
+
+def in_python(text: str) -> Mentions:
+    strings = [it.strip("'\"") for it in _COMMENT_OR_STRING.findall(text) if it[0] != "#" and "\n" not in it]
+    code = _COMMENT_OR_STRING.sub("''", text).replace("\\\n", " ")
+    imports, required = set(_NAMED_IMPORT.findall(text)), set[str]()
+    for before, indent, module, listed in _IMPORT.findall(code):
+        names = re.findall(r"(?:^|[(,])\s*([\w.]+|\*)", listed)
+        prefix = module if not module or module.endswith(".") else f"{module}."
+        imports.update(prefix + name for name in names)
+        if not before and not indent and not module.startswith("."):
+            required.update((module or name).partition(".")[0] for name in names)
+    dotted = {it.partition(":")[0] for it in strings if _DOTTED.fullmatch(it.partition(":")[0])}
+    commands = strings if _STARTS_PROGRAMS.search(code) else []
+    words = {word for it in commands for word in _WORD.findall(it)[:1]}
+    words.update(word for it in strings if ".py" in it or ".sh" in it for word in _WORD.findall(it) if "." in word)
+    return Mentions(sorted(imports), sorted(required), sorted(dotted), sorted(words), bool(_LOADS_BY_NAME.search(code)))
+
+
+def in_shell(text: str) -> Mentions:
+    """A script may have Python in it, after `-c` or as a here-document."""
+    text = re.sub(r"(?m)(^|\s)#.*", "", text).replace("\\\n", " ")
+    inline = in_python(re.sub("['\"]", "\n", text))
+    modules = [f"{it}.__main__" for it in re.findall(r"""\s(?:-m|--module)\s+['"]?([A-Za-z_][\w.]*)""", text)]
+    words = sorted(set(_WORD.findall(text)))
+    return Mentions([*inline.imports, *modules], [], sorted(set(_DOTTED.findall(text))), words, False)
+
+
+def _in_file(file: str, text: str) -> Mentions:
+    if file.endswith(".py") or re.match(r"#!.*python", text):
+        return in_python(text)
+    if file.endswith(".ipynb"):
+        return in_python("\n".join(re.findall(r'(?m)^\s*"(\s*(?:from|import) [^\\"]*)', text)))
+    if file.endswith(CONFIGURATIONS):
+        return Mentions([], [], sorted(set(_DOTTED.findall(re.sub(r"(?m)(^|\s)#.*", "", text)))), [], False)
+    return in_shell(text)

@@ -1,0 +1,138 @@
+"""Selects a run's packages: those of a file, and the installed ones that the command uses beside them.
+
+Invariant: no index is asked for a package that was installed from a URL or a directory. Its files are copied.
+"""
+
+import copy
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from ..._errors import CiroError
+from ..._functions.packages import bundle, installed, pure
+from ..._functions.packages.indexes import Uv, UvFailed, without_credentials
+from ..._functions.packages.requirements import Requirements
+from ..._functions.packages.resolver import Choice, Resolver
+from .imports import Used
+from .installation import Installation, name_in
+
+_NOT_IN_INDEX = re.compile(r"([\w.-]+)\s+was\s+not\s+found\s+in\s+the")
+_NO_NETWORK = re.compile(r"error sending request|Request failed after|HTTP status server error")
+
+
+class Target(NamedTuple):
+    platform: str
+    needs_gpu: bool
+
+
+class Selection(NamedTuple):
+    # The lines of the file, with those of the added packages.
+    wanted: Requirements
+    choice: Choice
+    # The installed packages whose files are copied.
+    copied: set[str]
+    # Those that no index is asked for: the copied ones, and the project's own.
+    provided: set[str]
+    # The used packages that the file lacks.
+    added: list[str]
+
+
+class Selector:
+    """It writes its files into `draft`. `own` are the names of the project's own packages."""
+
+    def __init__(self, here: Installation, own: set[str], uv: Uv, target: Target, draft: Path) -> None:
+        self._here, self._own, self._uv, self._target, self._draft = here, own, uv, target, draft
+
+    def resolver(self, wanted: Requirements, provided: set[str]) -> Resolver:
+        return Resolver(wanted, self._uv, *self._target, self._draft, provided)
+
+    def of_file(self, wanted: Requirements) -> Selection:
+        """As with pip, a package from a directory or from git satisfies a line that has its name."""
+        plain = {name_in(line): line.partition("==")[2] for line in wanted.lines if bundle.is_plain(line)}
+        known = {name: self._here.packages[name] for name in plain if name in self._here.packages}
+        direct = {name for name, it in known.items() if it.url and plain[name] in ("", it.version)}
+        return self._resolve(wanted, set(), direct - self._own, [])
+
+    def with_used(self, declared: Selection, used: Used) -> Selection:
+        """A package that the code may never load is left out if workers cannot get it."""
+        present = declared.choice.names() | declared.provided
+        certain = {name for name in used.certain if not self._is_present(name, present)}
+        possible = {name for name in used.possible if not self._is_present(name, present)} - certain
+        notes = list[str]()
+        while certain or possible:
+            added = certain | possible
+            direct = {it for it in self._here.with_dependencies(added) - present if self._is_direct(it)}
+            try:
+                selection = self._resolve(declared.wanted, added, direct | declared.copied, sorted(added))
+            except UvFailed as error:
+                culprits = self._culprits(error, certain, possible)
+                if not culprits:
+                    raise
+                possible -= culprits
+                notes.append(f"workers do not get {', '.join(sorted(culprits))}, which cannot be installed for them")
+                continue
+            selection.choice.notes.extend(notes)
+            return selection
+        declared.choice.notes.extend(notes)
+        return declared
+
+    def _is_present(self, name: str, present: set[str]) -> bool:
+        """Two packages may have the same module, as opencv-python and opencv-python-headless do."""
+        modules = self._here.packages[name].modules
+        is_replaced = bool(modules) and all(present.intersection(self._here.providers(it)) for it in modules)
+        return name in present or is_replaced
+
+    def _is_direct(self, name: str) -> bool:
+        return bool(self._here.packages[name].url)
+
+    def _culprits(self, error: UvFailed, certain: set[str], possible: set[str]) -> set[str]:
+        if is_of_the_network(error):
+            return set()
+        named = set(re.findall(r"\w[\w.-]*", str(error))) - self._here.with_dependencies(certain)
+        return {name for name in possible if named & self._here.with_dependencies([name])}
+
+    def _resolve(self, base: Requirements, names: set[str], direct: set[str], added: list[str]) -> Selection:
+        while True:
+            wanted = copy.copy(base)
+            wheels = {name for name in direct if self._is_compiled_wheel(name)}
+            copied = direct - wheels
+            lines = [
+                *sorted(names - copied - wheels),
+                *(f"{it} @ {self._here.packages[it].url}" for it in sorted(wheels)),
+            ]
+            lines += [line for name in sorted(copied) for line in self._here.packages[name].requires]
+            wanted.lines = [*base.lines, *lines]
+            provided = copied | self._own
+            for name in sorted(copied):
+                self._check_pure(name)
+            try:
+                choice = self.resolver(wanted, provided).resolve() if wanted else Choice({}, [], False, "", {}, [], [])
+            except UvFailed as error:
+                # conda or the system may have installed a package that no index has.
+                unlisted = set(_NOT_IN_INDEX.findall(str(error))) & self._here.with_dependencies(names) - copied
+                if not unlisted:
+                    raise
+                direct = direct | unlisted
+                continue
+            return Selection(wanted, choice, copied, provided, added)
+
+    def _is_compiled_wheel(self, name: str) -> bool:
+        url = self._here.packages[name].url
+        return url.endswith(".whl") and not url.endswith("-none-any.whl")
+
+    def _check_pure(self, name: str) -> None:
+        if file := pure.compiled_among(installed.everything()[name], self._here.files_of(name)):
+            origin = without_credentials(self._here.packages[name].url) or "no index"
+            raise UvFailed(f"{name} comes from {origin} without a wheel, and has the compiled file {file}")
+
+
+def is_of_the_network(error: Exception) -> bool:
+    return bool(_NO_NETWORK.search(" ".join(str(error).split())))
+
+
+def refusal(error: UvFailed, platform: str) -> CiroError:
+    detail = f"the packages cannot be installed for Python {bundle.VERSION} on Linux {platform}:\n{error}"
+    if is_of_the_network(error):
+        return CiroError("packages", detail, "Check that this machine reaches the package index, and try again.")
+    hint = bundle.advice_on(str(error), "--image IMAGE --no-packages")
+    return CiroError("packages", detail, f"{hint} -r FILE names another file of requirements.")
