@@ -19,6 +19,8 @@ class Pattern(NamedTuple):
     regex: re.Pattern[bytes]
     is_negated: bool
     needs_directory: bool
+    # If only the last part of a path decides: the expression for that part.
+    of_name: bytes | None
 
 
 def parse(text: bytes, base: Path, typed_in: Path | None = None) -> list[Pattern]:
@@ -56,15 +58,39 @@ def ignores(patterns: Sequence[Pattern], path: Path, is_directory: bool) -> bool
     return None
 
 
+class Matcher:
+    """As `ignores`, for many paths. Two expressions show that most of them match no pattern."""
+
+    def __init__(self, patterns: list[Pattern]) -> None:
+        self.patterns = patterns
+        self._names = _any_of([it.of_name for it in patterns if it.of_name is not None])
+        self._paths = _any_of([it.regex.pattern for it in patterns if it.of_name is None])
+
+    def plus(self, patterns: list[Pattern]) -> "Matcher":
+        return Matcher(self.patterns + patterns) if patterns else self
+
+    def ignores(self, path: str, is_directory: bool) -> bool | None:
+        """`path` is absolute, and has forward slashes."""
+        name = os.fsencode(path)
+        if self._names.fullmatch(name, name.rfind(b"/") + 1) or self._paths.fullmatch(name):
+            return ignores(self.patterns, Path(path), is_directory)
+        return None
+
+
+def _any_of(expressions: list[bytes]) -> re.Pattern[bytes]:
+    return re.compile(b"|".join(expressions) or b"(?!)")
+
+
 def _pattern(line: bytes, base: Path) -> Pattern:
     body = line.removeprefix(b"!").removesuffix(b"/")
     parts = body.removeprefix(b"/").split(b"/") if b"/" in body else [b"**", body]
     # `a/**` matches everything in `a`, but not `a`.
     if parts[-1] == b"**":
         parts.append(b"*")
-    below = (b"(?:/[^/]+)*" if part == b"**" else b"/" + _TOKEN.sub(_translate, part) for part in parts)
+    below = [b"(?:/[^/]+)*" if part == b"**" else b"/" + _TOKEN.sub(_translate, part) for part in parts]
     regex = re.escape(os.fsencode(base.as_posix().rstrip("/"))) + b"".join(below)
-    return Pattern(re.compile(regex), line.startswith(b"!"), line.endswith(b"/"))
+    of_name = below[-1][1:] if len(parts) == 2 and parts[0] == b"**" else None
+    return Pattern(re.compile(regex), line.startswith(b"!"), line.endswith(b"/"), of_name)
 
 
 def _translate(match: re.Match[bytes]) -> bytes:

@@ -17,7 +17,7 @@ import tarfile
 import tempfile
 import uuid
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path, PurePosixPath
 from typing import IO, Any
 
@@ -101,7 +101,7 @@ class Download:
                 "wrong_digest", f"the bytes of {self._path} are not those that the worker delivered"
             )
 
-    async def _write(self, file: IO[bytes]) -> None:
+    async def _write(self, file: IO[bytes], advance: Callable[[int], object] = lambda _: None) -> None:
         if self._inline is not None:
             file.write(self._inline)
             return
@@ -118,6 +118,7 @@ class Download:
                         written += file.write(part)
                         if part:
                             retries.note_progress()
+                            advance(len(part))
             if written < self.size:
                 self._transport.leave(response)
                 await retries.pause(Unreachable("unreachable", f"the download broke after {written} bytes"))

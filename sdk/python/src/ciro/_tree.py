@@ -11,22 +11,25 @@ import re
 import shutil
 import stat
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import IO
+from typing import IO, TYPE_CHECKING
 
 from . import _ignore
 from ._functions.on_worker._ciro.tar import FIRST_ENTRY, header
 from ._ignore import Pattern
 from ._transport import log
 
+if TYPE_CHECKING:
+    from _typeshed import SupportsWrite
+
 # Names that usually have secrets, and those that a project needs on no other machine.
-_PRIVATE = b".git\n.env\n.env.*\n.envrc\n.netrc\n.ssh\n.aws\nid_rsa\nid_ecdsa\nid_ed25519"
-_LOCAL = b".venv\n__pycache__\n.DS_Store\n._*"
+PRIVATE = b".git\n.env\n.env.*\n.envrc\n.netrc\n.ssh\n.aws\nid_rsa\nid_ecdsa\nid_ed25519"
+LOCAL = b".venv\n__pycache__\n.DS_Store\n._*"
 
 # A private key, or a token of Hugging Face. Larger files are not searched for one.
-_SECRET = re.compile(rb"PRIVATE KEY-----|\bhf_[A-Za-z0-9]{30,}\b")
-_KEY_BYTES_MAX = 16 << 10
+SECRET = re.compile(rb"PRIVATE KEY-----|\bhf_[A-Za-z0-9]{30,}\b")
+KEY_BYTES_MAX = 16 << 10
 
 _ENTRIES_MAX = 100_000
 
@@ -34,7 +37,7 @@ _ENTRIES_MAX = 100_000
 _NAMED_MAX = 12
 # In a shared directory, up to so many files of at least this size are sent on their own.
 _LARGE_MAX = 250
-_LARGE_BYTES = 4 << 20
+LARGE_BYTES = 4 << 20
 
 
 class Tree:
@@ -43,14 +46,14 @@ class Tree:
     def __init__(self, directory: Path, is_project: bool, exclude: Sequence[str], reports: bool = True) -> None:
         self.size = 0
         self._root, self._is_project = directory.resolve(), is_project
-        self._excluded = _parse_exclude(exclude, self._root)
-        self._private_names = _ignore.parse(_PRIVATE, self._root)
+        self._excluded = parse_exclude(exclude, self._root)
+        self._private_names = _ignore.parse(PRIVATE, self._root)
         self._entries: list[Path] = []
         self._ignored: list[Path] = []
         self._unusable: list[Path] = []
         self._private: list[Path] = []
-        defaults = self._private_names + _ignore.parse(_LOCAL, self._root) if is_project else []
-        self._list(self._root, defaults, _patterns_of_repository(self._root) if is_project else [])
+        defaults = self._private_names + _ignore.parse(LOCAL, self._root) if is_project else []
+        self._list(self._root, defaults, patterns_of_repository(self._root) if is_project else [])
         if reports:
             self._report(directory)
 
@@ -65,9 +68,9 @@ class Tree:
         """Removes the largest files, and returns them with their names below `top`."""
         large = []
         for path in self._entries:
-            if (size := path.stat().st_size) >= _LARGE_BYTES and path.is_file() and not keeps(path):
+            if (size := path.stat().st_size) >= LARGE_BYTES and path.is_file() and not keeps(path):
                 name = f"{top}/{path.relative_to(self._root).as_posix()}"
-                if not re.search("[\\x00-\\x1f\\x7f-\\x9f\\ud800-\\udfff]", name) and len(name.encode()) <= 255:
+                if is_item_name(name):
                     large.append((size, name, path))
         large = sorted(large)[-_LARGE_MAX:]
         taken = {path for _, _, path in large}
@@ -77,23 +80,11 @@ class Tree:
 
     def pack(self, archive: IO[bytes]) -> None:
         """Entries are sorted and have no times or owners, so equal trees have equal digests."""
-        archive.write(FIRST_ENTRY)
-        for path in self._entries:
-            name, about = os.fsencode(path.relative_to(self._root).as_posix()), path.stat()
-            if stat.S_ISDIR(about.st_mode):
-                archive.write(header(name, b"5", 0o755, 0))
-                continue
-            archive.write(header(name, b"0", 0o755 if _is_executable(path, about) else 0o644, about.st_size))
-            with path.open("rb") as file:
-                shutil.copyfileobj(file, archive)
-                if file.tell() != about.st_size:
-                    raise OSError(f"{path} changed while it was read")
-            archive.write(bytes(-about.st_size % 512))
-        archive.write(bytes(1024))
+        pack(((path.relative_to(self._root).as_posix(), path) for path in self._entries), archive)
 
     def _list(self, directory: Path, own: list[Pattern], of_git: list[Pattern]) -> None:
-        own = own + _patterns_in(directory, ".ciroignore")
-        of_git = of_git + _patterns_in(directory, ".gitignore") if self._is_project else []
+        own = own + patterns_in(directory, ".ciroignore")
+        of_git = of_git + patterns_in(directory, ".gitignore") if self._is_project else []
         patterns = of_git + own + self._excluded
         for path in sorted(directory.iterdir(), key=os.fsencode):
             is_directory = stat.S_ISDIR(path.lstat().st_mode)
@@ -114,7 +105,7 @@ class Tree:
             raise ValueError(f"{self._root} has more than {_ENTRIES_MAX} files and directories: use exclude=")
         self._entries.append(path)
         self.size += size
-        is_key = 0 < size <= _KEY_BYTES_MAX and _SECRET.search(path.read_bytes())
+        is_key = 0 < size <= KEY_BYTES_MAX and SECRET.search(path.read_bytes())
         if is_key or _ignore.ignores(self._private_names, path, False):
             self._private.append(path)
 
@@ -134,6 +125,28 @@ class Tree:
         return ", ".join(str(path.relative_to(self._root)) for path in first) + more
 
 
+def pack(entries: Iterable[tuple[str, Path]], archive: "SupportsWrite[bytes]") -> None:
+    """Writes files and directories under these names."""
+    archive.write(FIRST_ENTRY)
+    for name, path in entries:
+        about = path.stat()
+        if stat.S_ISDIR(about.st_mode):
+            archive.write(header(os.fsencode(name), b"5", 0o755, 0))
+            continue
+        archive.write(header(os.fsencode(name), b"0", 0o755 if _is_executable(path, about) else 0o644, about.st_size))
+        with path.open("rb") as file:
+            shutil.copyfileobj(file, archive)
+            if file.tell() != about.st_size:
+                raise OSError(f"{path} changed while it was read")
+        archive.write(bytes(-about.st_size % 512))
+    archive.write(bytes(1024))
+
+
+def is_item_name(name: str) -> bool:
+    """Whether a shared file can have this path."""
+    return not re.search("[\\x00-\\x1f\\x7f-\\x9f\\ud800-\\udfff]", name) and len(name.encode()) <= 255
+
+
 def _is_executable(path: Path, about: os.stat_result) -> bool:
     """Windows has no such bit, so there the content decides."""
     if os.name != "nt":
@@ -145,38 +158,38 @@ def _is_executable(path: Path, about: os.stat_result) -> bool:
 def is_excluded(path: Path, root: Path, exclude: Sequence[str]) -> bool:
     """Whether `exclude`, which applies below `root`, or a `.ciroignore` above the file leaves it out."""
     path = path.parent.resolve() / path.name
-    patterns = [pattern for above in reversed(path.parents) for pattern in _patterns_in(above, ".ciroignore")]
+    patterns = [pattern for above in reversed(path.parents) for pattern in patterns_in(above, ".ciroignore")]
     # A path may name the whole package.
-    as_paths = _parse_exclude([it for it in exclude if "/" in it], root.resolve().parent)
-    return _leave_out(patterns + as_paths + _parse_exclude(exclude, root.resolve()), path)
+    as_paths = parse_exclude([it for it in exclude if "/" in it], root.resolve().parent)
+    return _leave_out(patterns + as_paths + parse_exclude(exclude, root.resolve()), path)
 
 
 def is_ignored_by_git(path: Path) -> bool:
     directory = path.parent.resolve()
-    return _leave_out(_patterns_of_repository(directory) + _patterns_in(directory, ".gitignore"), directory / path.name)
+    return _leave_out(patterns_of_repository(directory) + patterns_in(directory, ".gitignore"), directory / path.name)
 
 
 def _leave_out(patterns: list[Pattern], file: Path) -> bool:
     return bool(patterns) and any(_ignore.ignores(patterns, it, it != file) for it in [file, *file.parents])
 
 
-def _parse_exclude(exclude: Sequence[str], root: Path) -> list[Pattern]:
+def parse_exclude(exclude: Sequence[str], root: Path) -> list[Pattern]:
     return _ignore.parse(b"\n".join(map(os.fsencode, exclude)), root, Path())
 
 
-def _patterns_of_repository(root: Path) -> list[Pattern]:
+def patterns_of_repository(root: Path) -> list[Pattern]:
     """The patterns that a git repository has above `root`."""
     top = next((above for above in [root, *root.parents] if (above / ".git").exists()), None)
     if top is None:
         return []
-    patterns = _patterns_in(top, ".git/info/exclude")
+    patterns = patterns_in(top, ".git/info/exclude")
     for above in reversed(root.parents):
         if above.is_relative_to(top):
-            patterns += _patterns_in(above, ".gitignore")
+            patterns += patterns_in(above, ".gitignore")
     return patterns
 
 
-def _patterns_in(directory: Path, name: str) -> list[Pattern]:
+def patterns_in(directory: Path, name: str) -> list[Pattern]:
     try:
         return _ignore.parse((directory / name).read_bytes(), directory, directory if name == ".ciroignore" else None)
     except (FileNotFoundError, NotADirectoryError):

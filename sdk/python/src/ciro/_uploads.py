@@ -73,11 +73,12 @@ class Uploads:
 
     async def _send(self, file: IO[bytes], sha256: str, size: int) -> None:
         if size <= _ASK_ABOVE:
-            return await self._send_parts(file, sha256, size, lambda _: None)
+            return await self.send_parts(file, sha256, size, lambda _: None)
         with tqdm(total=size, desc="uploading", unit="B", unit_scale=True, delay=1, leave=False, disable=None) as bar:
-            return await self._send_parts(file, sha256, size, bar.update)
+            return await self.send_parts(file, sha256, size, bar.update)
 
-    async def _send_parts(self, file: IO[bytes], sha256: str, size: int, advance: Callable[[int], object]) -> None:
+    async def send_parts(self, file: IO[bytes], sha256: str, size: int, advance: Callable[[int], object]) -> None:
+        """Shows no progress itself: `advance` gets the bytes that have arrived since its last call."""
         call, path, retries = self._transport.call, f"/files/{sha256}", Retries(self._transport.patience)
         upload, furthest = await call("POST", f"{path}/upload", {"size": size}), 0
         while not upload["stored"]:
