@@ -1,0 +1,1 @@
+"""The command `ciro`. Each subcommand is a module with `add_arguments` and `main`."""

@@ -1,0 +1,49 @@
+"""`ciro logs`: shows the output of a run."""
+
+import argparse
+import functools
+
+from .._errors import ApiError, CiroError
+from .._runs import ending
+from .._runs.follow import Follower, Log, log_part
+from .._runs.money import currency_of
+from .._runs.on_worker._ciro_run.plan import LOG
+from .._runs.run import Run
+from .._runs.screen import say
+from .._transport import Transport
+from .common import add_name, chosen_run, connected
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    add_name(parser)
+    about = "continue until the run has ended, and exit with its code. Ctrl-C leaves it running"
+    parser.add_argument("-f", "--follow", action="store_true", help=about)
+
+
+async def main(arguments: argparse.Namespace) -> int:
+    async with connected() as transport:
+        run = await chosen_run(transport, arguments.name)
+        if arguments.follow and not run.has_ended:
+            run = await Follower(transport, run).until_end()
+        else:
+            await _show(transport, run)
+        if not arguments.follow:
+            return 0
+        outcome = ending.tell_end(run, await currency_of(transport))
+        if run.attempt:
+            say(f"`ciro fetch {run.name}` gets its files.")
+        return outcome.exit_code
+
+
+async def _show(transport: Transport, run: Run) -> None:
+    if not run.attempt:
+        return say(f"{run.name} has not started")
+    try:
+        await Log(functools.partial(log_part, transport, run.id), run.attempt, follows=False).show()
+    except ApiError as error:
+        if error.code not in ("no_log", "log_unreachable"):
+            raise
+        hint = f"`ciro fetch {run.name}` gets the output up to its last save, as the file {LOG}."
+        raise CiroError(
+            error.code, f"its worker does not answer, or no longer has the log of {run.name}", hint
+        ) from None

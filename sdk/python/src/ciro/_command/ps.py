@@ -1,0 +1,98 @@
+"""`ciro ps`: lists the user's runs."""
+
+import argparse
+import contextlib
+import time
+
+from .._runs import ending, fetch
+from .._runs.money import Currency, currency_of
+from .._runs.run import Run, own_runs, time_of
+from .._runs.screen import duration_text, plain, say
+from .._transport import Transport
+from .common import connected
+
+_ENDED_MAX = 10
+_COMMAND_CHARS = 40
+_HEADINGS = ["NAME", "PROJECT", "STATE", "MACHINE", "TIME", "COST", "COMMAND"]
+_REASONS = {
+    "balance_low": "balance too low",
+    "price_too_low": "--max-price too low",
+    "awaits_cheaper_worker": "cheaper workers are busy",
+    "worker_silent": "its worker is offline",
+    "waiting_for_retry": "about to start again",
+    "no_workers": "no workers",
+    "no_worker_fits": "no worker fits",
+    "no_worker_available": "workers are offline or paused",
+    "waiting_for_resources": "workers are busy",
+    "in_auction": "no worker has taken it yet",
+}
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("-a", "--all", action="store_true", help=f"also those that ended before the last {_ENDED_MAX}")
+
+
+async def main(arguments: argparse.Namespace) -> int:
+    async with connected() as transport:
+        runs, currency = await _runs(transport, arguments.all), await currency_of(transport)
+    if not runs:
+        say("you have no runs; `ciro run COMMAND` starts one")
+        return 0
+    _print_table([_HEADINGS, *(_row(run, currency) for run in runs)])
+    for run in runs:
+        if (
+            (expiry := run.job.get("files_expire_at"))
+            and not run.job.get("files_fetched")
+            and not fetch.was_fetched(run)
+        ):
+            when = time.strftime("%Y-%m-%d %H:%M", time.localtime(time_of(expiry)))
+            say(f"the files of {run.name} expire on {when}: `ciro fetch {run.name}` gets them")
+    return 0
+
+
+async def _runs(transport: Transport, takes_all: bool) -> list[Run]:
+    """The newest comes last, next to the prompt."""
+    found = {run.id: run async for run in own_runs(transport, state="all" if takes_all else "active")}
+    async with contextlib.aclosing(own_runs(transport, order="newest", state="completed,failed,cancelled")) as ended:
+        for _ in range(_ENDED_MAX):
+            if run := await anext(ended, None):
+                found[run.id] = run
+    return sorted(found.values(), key=lambda run: int(run.job["submitted_index"]))
+
+
+def _row(run: Run, currency: Currency) -> list[str]:
+    seconds, command = run.seconds(), run.job["run"]["command"]
+    return [
+        run.name,
+        run.project,
+        _state(run),
+        run.machine() or "-",
+        "-" if seconds is None else duration_text(seconds),
+        _cost(run, currency),
+        command if len(command) <= _COMMAND_CHARS else f"{command[: _COMMAND_CHARS - 3]}...",
+    ]
+
+
+def _state(run: Run) -> str:
+    if run.has_ended:
+        return ending.outcome_of(run).word
+    if run.state != "pending":
+        return "running, cannot save" if "save_failure" in run.job else "running"
+    reason = run.job.get("reason")
+    return f"waiting: {_REASONS.get(reason, reason)}" if reason else "waiting"
+
+
+def _cost(run: Run, currency: Currency) -> str:
+    """Until the end, it is an estimate: the earlier attempts, and the elapsed part of the bid."""
+    if run.has_ended:
+        return currency.text(int(run.job["owed"] or 0))
+    share = min((run.seconds() or 0) / run.job["timeout_secs"], 1)
+    amount = int(run.job.get("earlier_attempts_owed") or 0) + int(run.job["price"] or 0) * share
+    return f"~{currency.text(amount)}" if amount else currency.text(0)
+
+
+def _print_table(rows: list[list[str]]) -> None:
+    rows = [[plain(cell) for cell in row] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())

@@ -1,0 +1,167 @@
+"""Makes the command of a run from the words that the user has typed, and refuses what could not work on a worker."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from .._errors import CiroError
+from .screen import say
+from .selection import Data
+
+GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
+_GPU_HINT = "Remove it, and use --gpus: the run then sees only its own GPUs, numbered from 0."
+_ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
+_SETS_GPUS = re.compile(rf"""^[^#\n]*\b{GPU_VARIABLE}(?:=|["']\]\s*=[^=])""", re.MULTILINE)
+_PYTHON = re.compile(r"python[\d.]*(\.exe)?")
+# Every worker has its own.
+_OF_SYSTEM = re.compile(r"/+(|(dev|proc|sys|etc|usr|bin|sbin|lib|lib64)(/.*)?|tmp/?)")
+_SCRIPT_BYTES_MAX = 1 << 20
+
+
+class Command(NamedTuple):
+    words: list[str]
+    env: dict[str, str]
+    # It began with `uv run`, so its `python` is the project's.
+    was_for_uv: bool
+
+
+def parse(typed: Sequence[str]) -> Command:
+    """A leading NAME=value sets a variable, and a leading `uv run` is dropped."""
+    words, env = list(typed), {}
+    while words and (assignment := _ASSIGNMENT.fullmatch(words[0])):
+        env[assignment[1]] = assignment[2]
+        del words[0]
+    was_for_uv = words[:2] == ["uv", "run"]
+    if was_for_uv:
+        words = _without_uv(words[2:])
+    if not words:
+        raise CiroError("usage", "the command is missing", "For example: ciro run python train.py")
+    if GPU_VARIABLE in env or any(_SETS_GPUS.search(word) for word in words):
+        raise refusal_of_gpu_variable()
+    _check_program(words[0])
+    return Command(words, env, was_for_uv)
+
+
+def refusal_of_gpu_variable() -> CiroError:
+    return CiroError("gpu_variable", f"the command sets {GPU_VARIABLE}, which could take another job's GPU", _GPU_HINT)
+
+
+def _without_uv(words: list[str]) -> list[str]:
+    if words[:1] in (["-m"], ["--module"]):
+        return ["python", "-m", *words[1:]]
+    if words and words[0].startswith("-"):
+        raise CiroError(
+            "usage", f"{words[0]} is an option of `uv run`, which is dropped", "Leave it out, or use -r FILE."
+        )
+    return ["python", *words] if words and words[0].endswith(".py") else words
+
+
+def _check_program(program: str) -> None:
+    if re.search(r"\s", program) and not os.path.exists(program):
+        hint = "Leave out the quotes. For a line of shell, write: sh -c 'LINE'"
+        raise CiroError("usage", "the command's first word has spaces, so it names no program", hint)
+    if os.path.isfile(program) and not os.path.dirname(program) and not shutil.which(program):
+        interpreter = "python" if program.endswith(".py") else "bash"
+        raise CiroError("usage", f"{program} is no program on the PATH", f"Write: {interpreter} {program}")
+
+
+def check_python(program: str) -> None:
+    """The packages and the version of Python are those of this process."""
+    found = shutil.which(program) if _PYTHON.fullmatch(os.path.basename(program)) else None
+    versions = ("python", "python3", f"python3.{sys.version_info.minor}")
+    if not found and _PYTHON.fullmatch(program) and program not in versions:
+        raise CiroError("other_python", f"ciro runs with {versions[-1]}, and not with {program}", "Write: python")
+    if found and not _is_own_program(found) and _prefix_of(found) != os.path.realpath(sys.prefix):
+        detail = f"{program} is {found}, but ciro runs with {sys.executable}, whose packages it would send"
+        hint = "Activate the project's environment, and install ciro in it: python -m pip install ciro_client-*.whl"
+        raise CiroError("other_python", detail, hint)
+
+
+def _is_own_program(path: str) -> bool:
+    own = (os.path.dirname(sys.executable), sysconfig.get_path("scripts"))
+    return os.path.realpath(os.path.dirname(os.path.abspath(path))) in map(os.path.realpath, own)
+
+
+def _prefix_of(python: str) -> str:
+    """Asks the program, because it may be a shim such as pyenv's."""
+    asked = subprocess.run([python, "-c", "import sys; print(sys.prefix)"], capture_output=True, text=True)
+    return os.path.realpath(asked.stdout.strip())
+
+
+class Placed(NamedTuple):
+    words: list[str]
+    env: dict[str, str]
+    # The files and directories of the project that it names.
+    named: list[Path]
+
+
+def place(command: Command, root: Path, data: Sequence[Data]) -> Placed:
+    """Makes the paths in a command relative, so that they mean the same on the worker."""
+    program, *arguments = command.words
+    if os.path.dirname(program) and (_is_own_program(program) or _PYTHON.fullmatch(os.path.basename(program))):
+        program = program if _OF_SYSTEM.fullmatch(program) and not _is_own_program(program) else Path(program).name
+    paths = _Paths(root, data)
+    words = [paths.in_word(word) for word in [program.removesuffix(".exe"), *arguments]]
+    env = {name: paths.relative(value) for name, value in command.env.items()}
+    for script in paths.named:
+        _warn_of_gpu_variable(script)
+    return Placed(words, env, paths.named)
+
+
+class _Paths:
+    def __init__(self, root: Path, data: Sequence[Data]) -> None:
+        self._root, self._data, self._here = root, data, Path.cwd()
+        self.named: list[Path] = []
+
+    def in_word(self, word: str) -> str:
+        """The path is the whole word, or the value of an option such as --out=PATH."""
+        option, equals, value = word.partition("=")
+        if equals and not os.path.lexists(word):
+            return f"{option}={self.relative(value)}"
+        return self.relative(word)
+
+    def relative(self, text: str) -> str:
+        if not text or "\n" in text or "\0" in text:
+            return text
+        path = Path(os.path.abspath(os.path.expanduser(text)))
+        is_absolute = os.path.isabs(os.path.expanduser(text))
+        for data in self._data:
+            if path.is_relative_to(data.source):
+                return self._from_here(data.place / path.relative_to(data.source), text)
+        if is_absolute and not path.is_relative_to(self._root):
+            path = Path(os.path.realpath(path))
+        if not path.is_relative_to(self._root):
+            self._check_outside(path, text, is_absolute)
+            return text
+        if exists := os.path.lexists(path):
+            self.named.append(path)
+        has_backslashes = os.name == "nt" and "\\" in text and exists
+        return self._from_here(path, text) if is_absolute or has_backslashes else text
+
+    def _from_here(self, path: Path, text: str) -> str:
+        return Path(os.path.relpath(path, self._here)).as_posix() + "/" * text.endswith("/")
+
+    def _check_outside(self, path: Path, text: str, is_absolute: bool) -> None:
+        if _OF_SYSTEM.fullmatch(text) or text.strip("./") == "":
+            return
+        for_results = "For results, name a path inside the project."
+        if os.path.exists(path):
+            hint = f"If the command reads it, add --data {text} before the command. {for_results}"
+            raise CiroError("outside_project", f"{text} is outside the project {self._root}, and is not sent", hint)
+        if not is_absolute and not path.is_relative_to(self._root.parent):
+            raise CiroError("outside_project", f"what is written to {text} would not come back", for_results)
+        if is_absolute and any(map(os.path.isdir, list(path.parents)[:-1])):
+            say(f"warning: what the command writes to {text} does not come back. {for_results}")
+
+
+def _warn_of_gpu_variable(script: Path) -> None:
+    if script.suffix not in (".sh", ".py") or not script.is_file() or script.stat().st_size > _SCRIPT_BYTES_MAX:
+        return
+    if _SETS_GPUS.search(script.read_text("utf-8", "replace")):
+        say(f"warning: {script.name} sets {GPU_VARIABLE}, which could take another job's GPU. {_GPU_HINT}")

@@ -1,0 +1,127 @@
+"""The last lines of a run: how it has ended, what it has cost, where its files are, and what is not whole."""
+
+import signal
+import time
+from pathlib import Path
+from typing import NamedTuple
+
+from .._errors import CiroError
+from .._transport import Transport
+from . import fetch
+from .fetch import Fetched
+from .money import Currency
+from .on_worker._ciro_run.names import some
+from .on_worker._ciro_run.plan import FAILED, LOG
+from .run import Run, time_of
+from .screen import counted, duration_text, say, size_text
+
+# As `timeout` and a shell give them.
+TIMED_OUT, INTERRUPTED = 124, 130
+_LOST = ("worker_lost", "worker_restarted", "worker_forgot", "lease_expired", "lease_lost")
+_KILLED = 137
+_SIGNALS = {134: "SIGABRT", 135: "SIGBUS", _KILLED: "SIGKILL", 139: "SIGSEGV", 128 + signal.SIGILL: "SIGILL"}
+_CONTINUE = "`ciro run --from {name} COMMAND` continues from its files."
+
+
+class Outcome(NamedTuple):
+    # A few words for a table.
+    word: str
+    # Completes a sentence that begins with the run's name.
+    phrase: str
+    exit_code: int
+    hint: str = ""
+
+
+def outcome_of(run: Run) -> Outcome:
+    """Of a run that has ended."""
+    code, exit_code = run.error_code(), run.exit_code()
+    if run.state == "completed":
+        return Outcome("completed", "has completed", 0)
+    if run.state == "cancelled":
+        return Outcome("cancelled", "was cancelled", INTERRUPTED)
+    if code == "out_of_memory" or exit_code == _KILLED:
+        phrase = "has run out of memory" if code == "out_of_memory" else "was killed, probably for lack of memory,"
+        return Outcome(
+            "out of memory" if code == "out_of_memory" else "killed", phrase, _KILLED, "--memory gives it more."
+        )
+    if exit_code in _SIGNALS:
+        return Outcome(f"crashed ({_SIGNALS[exit_code]})", f"has crashed with {_SIGNALS[exit_code]}", exit_code)
+    if exit_code:
+        return Outcome(f"exit code {exit_code}", f"has failed with exit code {exit_code}", exit_code)
+    if code == "timeout":
+        return Outcome("timed out", "has reached its timeout", TIMED_OUT, "--timeout gives it more time.")
+    if code == "budget_used":
+        return Outcome("price limit reached", "has used up its --max-price", TIMED_OUT)
+    if code in _LOST or code == "worker_stopping":
+        phrase = "has lost its worker" if code in _LOST else "was stopped by its worker's owner"
+        return Outcome("worker lost" if code in _LOST else "worker stopped", phrase, FAILED, _resumable_hint(run))
+    detail = (run.job["error"] or {}).get("detail", "").strip().splitlines() or [""]
+    return Outcome(f"failed ({code})", f"has failed ({code}: {detail[-1][:300]})", FAILED)
+
+
+def _resumable_hint(run: Run) -> str:
+    if run.job.get("resumable", True) or not (run.job.get("saved") or {}).get("attempt"):
+        return ""
+    return "If the program loads what it finds, --resumable lets a run continue by itself."
+
+
+def tell_end(run: Run, currency: Currency) -> Outcome:
+    outcome, seconds = outcome_of(run), run.seconds()
+    where = " before it started" if seconds is None else f" after {duration_text(seconds)} on {run.machine()}"
+    owed = int(run.job["owed"] or 0)
+    say(f"{run.name} {outcome.phrase}{where}, and cost {currency.text(owed) if owed else 'nothing'}")
+    if run.attempt > 1 and seconds is not None:
+        say(f"that was attempt {run.attempt}; `ciro-coordinator job explain {run.id}` has the earlier ones")
+    if outcome.hint:
+        say(outcome.hint)
+    return outcome
+
+
+async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool:
+    """Fetches the files, and says where they are. Returns whether none of those that were saved is missing."""
+    try:
+        fetched = await fetch.fetch(transport, run, into or fetch.usual_directory(run))
+    except (CiroError, OSError) as error:
+        again = f"`ciro fetch {run.name}` tries again."
+        detail, hint = (error.detail, error.hint or again) if isinstance(error, CiroError) else (str(error), again)
+        raise CiroError("not_fetched", f"the files of {run.name} were not fetched: {detail}", hint) from None
+    failure = run.job.get("save_failure")
+    if fetched:
+        _tell_files(fetched, run)
+    elif run.seconds() is not None or not run.has_ended:
+        say("it has saved no files" + ("" if run.has_ended else " yet"))
+    losses = [*fetched.losses] if fetched else []
+    if fetched and (left_out := fetched.archive.checkpoint.get("left_out")):
+        losses.append(f"these were being written, and are missing or older: {left_out.replace('project/', '')}")
+    # A save that has failed earlier is no loss if the command's end was saved.
+    is_end_there = fetched and (
+        fetched.archive.is_kept or (fetched.notes is not None and "last" not in (failure or {}))
+    )
+    if failure and not is_end_there:
+        losses.append(f"its last save has failed: {failure['detail']}")
+    for note in [*((fetched and fetched.notes) or []), *losses]:
+        say(f"warning: {note}")
+    if fetched and run.has_ended and run.exit_code() is None:
+        say(_CONTINUE.format(name=run.name))
+    return not losses
+
+
+def _tell_files(fetched: Fetched, run: Run) -> None:
+    own = {name: size for name, size in fetched.sizes.items() if name != LOG}
+    if own:
+        tops = {name.partition("/")[0] + "/" * ("/" in name) for name in own}
+        amount = f"{counted(len(own), 'file')} ({size_text(sum(own.values()))}: {some(sorted(tops))})"
+        say(f"{amount} {'is' if len(own) == 1 else 'are'} in {fetched.directory}")
+    else:
+        verb = "saved" if fetched.notes is None else "written"
+        say(f"it has {verb} no file; its output is in {fetched.directory / LOG}")
+    if fetched.notes is None and (saved_at := fetched.archive.checkpoint.get("saved_at")):
+        say(f"warning: {_age_of_save(run, time_of(saved_at))}")
+
+
+def _age_of_save(run: Run, saved_at: float) -> str:
+    if not run.has_ended:
+        return f"it is still running, and these are the files of its save {duration_text(time.time() - saved_at)} ago"
+    age = time_of(run.job["finished_at"]) - saved_at
+    when = f"{duration_text(age)} before its end" if age >= 1 else "when it was told to stop"
+    return f"these are the files of its save {when}; what it wrote after that is lost"

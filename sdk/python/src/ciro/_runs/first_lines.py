@@ -1,0 +1,73 @@
+"""The first lines of a run: what is sent, what is left out, and what the run may cost."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from .. import _tree
+from .money import Funds
+from .on_worker._ciro_run.names import some
+from .packages import RunPackages
+from .placement import Placement, Timeout, resources_text
+from .screen import counted, duration_text, say, size_text
+from .selection import Entry, Selection, shown
+
+# Code is sent again after each change. Above this size, that is worth a word.
+_MUCH_CODE_BYTES = 100 << 20
+
+
+def tell_files(root: Path, files: Selection) -> None:
+    say(f"code: {_amount(files.code)} of {root}")
+    if tops := [shown(top) for top, tree in files.data.items() if any(map(Entry.is_file, tree))]:
+        say(f"data, read-only: {_amount(entry for tree in files.data.values() for entry in tree)} in {some(tops)}")
+    if files.left_out:
+        nearest = sorted(files.left_out, key=lambda name: name.count("/"))
+        say(f"left out: {some([shown(name) for name in nearest])}")
+    if files.withheld:
+        names = some([shown(name) for name in files.withheld])
+        say(f"warning: not sent, because git ignores it or it is a link, and strangers' workers could read it: {names}")
+        say("To send it, add --data PATH, or --trusted.")
+    if sum(entry.size() for entry in files.code if entry.size() < _tree.LARGE_BYTES) > _MUCH_CODE_BYTES:
+        say("warning: the code is sent again after each change. With --data PATH, a directory stays on the worker.")
+    if keys := [shown(entry.name) for entry in files.code if _has_secret(entry)]:
+        say(f"warning: the worker's owner can read the keys or tokens in {some(keys)}. --exclude leaves them out.")
+
+
+def _amount(entries: Iterable[Entry]) -> str:
+    sizes = [entry.size() for entry in entries if entry.is_file()]
+    return f"{counted(len(sizes), 'file')} ({size_text(sum(sizes))})"
+
+
+def _has_secret(entry: Entry) -> bool:
+    if not 0 < entry.size() <= _tree.KEY_BYTES_MAX:
+        return False
+    with open(entry.path, "rb") as file:
+        return bool(_tree.SECRET.search(file.read()))
+
+
+def tell_packages(site: RunPackages | None) -> None:
+    if site and site.files:
+        say(f"packages: {site.count} ({size_text(sum(item['size'] for _, item in site.files))}), from {site.origin}")
+    else:
+        say("packages: none are sent")
+
+
+def tell_terms(place: Placement, timeout: Timeout, funds: Funds) -> None:
+    wanted = place.resources
+    machine = resources_text(wanted["cpus"], wanted["ram_mb"], wanted.get("gpus", 0))
+    machine += " (no worker has more)" * place.is_reduced
+    if place.image:
+        machine += f", in {place.image}" + " without a network" * (place.offers[0]["network"] is False)
+    limit = duration_text(timeout.seconds) + (f" (limited by {timeout.limited_by})" if timeout.limited_by else "")
+    say(f"machine: {machine}, for at most {limit}; {_price_text(place, timeout.seconds, funds)}")
+
+
+def _price_text(place: Placement, seconds: int, funds: Funds) -> str:
+    offers = [it for it in place.offers if funds.max_price is None or place.bid(it, seconds) <= funds.max_price]
+    bids = [place.bid(it, seconds) * (1 + (it["busy_percent"] or 0) / 100) for it in offers or place.offers]
+    if not max(bids):
+        return "it is free at today's prices"
+    prices = sorted(map(place.hourly_price, offers or place.offers))
+    hourly = " to ".join(dict.fromkeys(map(funds.text, [prices[0], prices[-1]])))
+    if funds.max_price is not None and funds.max_price <= max(bids):
+        return f"{hourly} an hour, and at most {funds.text(funds.max_price)}"
+    return f"{hourly} an hour, and at today's prices at most {funds.text(max(bids))}"

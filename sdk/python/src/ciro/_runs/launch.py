@@ -1,0 +1,190 @@
+"""Turns a command and its options into the submission of a run. It refuses all that it can before it uploads."""
+
+import asyncio
+import base64
+import json
+import random
+import re
+import shlex
+import shutil
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from .._errors import CiroError
+from .._functions.packages import gpus
+from .._functions.packages.bundle import VERSION
+from .._transport import Transport
+from . import command_line, earlier, first_lines, packages, parcel, placement, run, selection
+from .command_line import Placed
+from .money import Funds, funds_of
+from .on_worker._ciro_run.plan import RUNNER, SECRETS, Plan, Python
+from .packages import RunPackages
+from .placement import Placement, Wishes
+from .screen import is_same_place, size_text
+from .selection import Selection
+
+_GRACE_SECS = 30
+_LABEL_BYTES_MAX = 4000
+_NAME_LETTERS = "abcdefghjkmnpqrstuvwxyz23456789"
+
+
+class Options(NamedTuple):
+    command: list[str]
+    wishes: Wishes
+    name: str | None
+    timeout_secs: int | None
+    max_price: str | None
+    env: dict[str, str]
+    secrets: dict[str, str]
+    data: list[str]
+    exclude: list[str]
+    requirements: list[Path]
+    sends_packages: bool
+    # The name of the run to start from.
+    earlier: str | None
+    is_resumable: bool
+    save_every_secs: int
+    is_detached: bool
+
+
+class Prepared(NamedTuple):
+    """The cluster has all files of the job."""
+
+    submission: dict[str, Any]
+    funds: Funds
+
+
+async def prepare(transport: Transport, options: Options) -> Prepared:
+    root = selection.find_root()
+    data = [selection.data_of(option, root) for option in options.data]
+    command = _command_of(options, root, data)
+    cluster, caller = await asyncio.gather(transport.call("GET", "/job-types"), transport.call("GET", "/access/me"))
+    if cluster.get("feature_level", 0) < run.LEVEL:
+        raise run.too_old()
+    is_private = cluster["closed"] or options.wishes.trusted
+    if options.secrets and not is_private:
+        raise CiroError("usage", "any stranger's worker could read the secrets", "Add --trusted.")
+    funds, name = await asyncio.gather(
+        funds_of(transport, caller["prepaid"], options.max_price), _free_name(transport, options, command)
+    )
+    start = await run.named(transport, options.earlier) if options.earlier else None
+    place = placement.place(cluster["job_types"], options.wishes)
+    placement.timeout(place, options.timeout_secs, funds)
+
+    files = selection.select(root, command.named, data, options.exclude, is_private)
+    first_lines.tell_files(root, files)
+    site = _packages_of(options, root, command, files, place)
+    first_lines.tell_packages(site)
+    pieces = parcel.pieces_of(files, site.files if site else [], cluster["max_file_bytes"])
+    place = _with_cache(place, sum(piece.size for piece in pieces), files)
+    timeout = placement.timeout(place, options.timeout_secs, funds)
+    first_lines.tell_terms(place, timeout, funds)
+
+    await parcel.upload(transport, pieces)
+    submission = {
+        **_fields_of_options(options),
+        **_fields_of_type(place, site, options.secrets),
+        "name": name,
+        "run": {"project": _cut(root.name, 255), "command": _cut(shlex.join(command.words), _LABEL_BYTES_MAX)},
+        "timeout_secs": timeout.seconds,
+        "shared": [piece.item() for piece in pieces],
+        "payload": base64.b64encode(json.dumps(_plan(options, root, command, place, site)).encode()).decode(),
+    }
+    if options.max_price is not None:
+        submission["max_price"] = str(funds.max_price)
+    if start:
+        submission["resume_from"] = await earlier.start_from(transport, start)
+    return Prepared(submission, funds)
+
+
+def _command_of(options: Options, root: Path, data: list[selection.Data]) -> Placed:
+    command = command_line.parse(options.command)
+    if command_line.GPU_VARIABLE in options.env | options.secrets:
+        raise command_line.refusal_of_gpu_variable()
+    if options.sends_packages and not command.was_for_uv:
+        command_line.check_python(command.words[0])
+    return command_line.place(command._replace(env=options.env | command.env), root, data)
+
+
+async def _free_name(transport: Transport, options: Options, command: Placed) -> str:
+    if options.name:
+        if await run.newest(transport, name=options.name):
+            raise CiroError("name_taken", f"you have a run with the name {options.name}", "Choose another --name.")
+        return options.name
+    script = next((path.stem for path in command.named if path.suffix in (".py", ".sh")), Path(command.words[0]).name)
+    stem = re.sub("[^a-z0-9]+", "-", script.lower())[:20].strip("-") or "run"
+    return f"{stem}-{''.join(random.choices(_NAME_LETTERS, k=5))}"
+
+
+def _packages_of(
+    options: Options, root: Path, command: Placed, files: Selection, place: Placement
+) -> RunPackages | None:
+    """None if the command gets only what the worker has."""
+    if not options.sends_packages:
+        return None
+    sources = [Path(entry.path) for entry in files.code if entry.is_file()]
+    found = packages.for_run(
+        root,
+        Path.cwd(),
+        command.words,
+        sources,
+        options.requirements,
+        has_image=options.wishes.image is not None,
+        platform=place.architecture(),
+        needs_gpu=options.wishes.gpus > 0,
+    )
+    return found if found.files or found.paths or not options.wishes.image else None
+
+
+def _with_cache(place: Placement, size: int, files: Selection) -> Placement:
+    if fitting := placement.with_cache_for(place, size):
+        return fitting
+    detail = f"code, data and packages have {size_text(size)}, but the largest cache has {placement.cache_text(place)}"
+    raise parcel.too_large(detail, files, "An owner can raise the worker's inputs.cache_bytes.")
+
+
+def _fields_of_options(options: Options) -> dict[str, Any]:
+    fields = {
+        "save_every_secs": options.save_every_secs,
+        "save_grace_secs": _GRACE_SECS,
+        "resumable": options.is_resumable,
+        "retry": {"exit_is_final": True},
+    }
+    return fields | ({"requirements": {"workers": {"trusted": True}}} if options.wishes.trusted else {})
+
+
+def _fields_of_type(place: Placement, site: RunPackages | None, secrets: Mapping[str, str]) -> dict[str, Any]:
+    torch = site.torch if site and "gpus" in place.resources else None
+    fields = {"type": place.type(), "resources": gpus.resources_for(torch, place.architecture(), place.resources, None)}
+    if secrets:
+        fields["secrets"] = {SECRETS: json.dumps(secrets)}
+    if not place.image:
+        return fields
+    arguments = [f"/work/{RUNNER}/ciro_runner.py", "/work", "/work/outputs"]
+    return fields | {"image": place.image, "entrypoint": "python3", "args": arguments, "outputs": True}
+
+
+def _plan(options: Options, root: Path, command: Placed, place: Placement, site: RunPackages | None) -> Plan:
+    python: Python | None = None
+    if site or not place.image:
+        python = {
+            "needs": f"Python {VERSION} on {place.architecture()}" if site and site.is_compiled else "",
+            "paths": site.paths if site else [],
+            "keeps_image_packages": options.wishes.image is not None,
+        }
+    has_terminal = sys.stdout.isatty() and sys.stderr.isatty() and not options.is_detached
+    return {
+        "command": command.words,
+        "directory": Path.cwd().relative_to(root).as_posix(),
+        "env": command.env,
+        "python": python,
+        "terminal": list(shutil.get_terminal_size()) if has_terminal else None,
+        "merges_streams": options.is_detached or is_same_place(sys.stdout, sys.stderr),
+    }
+
+
+def _cut(text: str, most_bytes: int) -> str:
+    """A label has no control characters."""
+    return re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", text).encode(errors="replace")[:most_bytes].decode(errors="ignore")

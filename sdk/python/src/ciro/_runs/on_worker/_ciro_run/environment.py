@@ -1,0 +1,72 @@
+"""The variables of a run's command, and its virtual environment."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+from .plan import HOME, PROJECT, SECRETS, SITE, Plan, Python
+
+_VERSION = f"{sys.version_info[0]}.{sys.version_info[1]}"
+
+
+class Unsuitable(Exception):
+    """The worker cannot run the packages that the client has sent."""
+
+
+def prepare(plan: Plan, files: str, outputs: str) -> dict[str, str]:
+    """Creates the directories that the variables name."""
+    scratch = os.path.dirname(outputs)
+    variables = dict(os.environ)
+    secrets = json.loads(variables.pop(SECRETS, "{}"))
+    # The job types of functions set it, and a local run does not have it.
+    variables.pop("PYTHONHASHSEED", None)
+    variables.update(_directories(scratch, outputs), PYTHONDONTWRITEBYTECODE="1")
+    if plan["terminal"]:
+        variables["TERM"] = "xterm-256color"
+    if plan["python"]:
+        venv, site = os.path.join(scratch, ".ciro-venv"), os.path.join(files, SITE)
+        _make_venv(plan["python"], venv, site, os.path.join(outputs, PROJECT))
+        variables["VIRTUAL_ENV"] = venv
+        variables["PATH"] = f"{venv}/bin:{site}/bin:{variables.get('PATH', os.defpath)}"
+    return {**variables, **plan["env"], **secrets}
+
+
+def _directories(scratch: str, outputs: str) -> dict[str, str]:
+    home, cache = os.path.join(outputs, HOME), os.path.join(scratch, ".ciro-cache")
+    # The worker's own TMPDIR is a short link to the same place, which leaves room for the name of a socket.
+    short = os.environ.get("TMPDIR", scratch)
+    temporary = os.path.join(short if os.path.realpath(short) == os.path.realpath(scratch) else scratch, ".ciro-tmp")
+    for directory in (home, cache, temporary):
+        os.makedirs(directory, exist_ok=True)
+    return {
+        "HOME": home,
+        "TMPDIR": temporary,
+        "XDG_CACHE_HOME": cache,
+        "CUDA_CACHE_PATH": os.path.join(cache, "cuda"),
+        "TRITON_CACHE_DIR": os.path.join(cache, "triton"),
+    }
+
+
+def _make_venv(python: Python, venv: str, site: str, project: str) -> None:
+    """Makes it by hand, because Debian ships a part of the module `venv` in a package of its own."""
+    here = f"Python {_VERSION} on {os.uname().machine}"
+    if python["needs"] not in ("", here):
+        advice = "choose an image with that version, or add --no-packages to use the image's own packages"
+        raise Unsuitable(f"the packages need {python['needs']}, but this is {here}: {advice}")
+    program = os.path.realpath(sys.executable)
+    packages = os.path.join(venv, "lib", f"python{_VERSION}", "site-packages")
+    os.makedirs(packages)
+    os.mkdir(os.path.join(venv, "bin"))
+    os.symlink("lib", os.path.join(venv, "lib64"))
+    for name in ("python", "python3", f"python{_VERSION}"):
+        os.symlink(program, os.path.join(venv, "bin", name))
+    with open(os.path.join(venv, "pyvenv.cfg"), "w") as file:
+        file.write(f"home = {os.path.dirname(program)}\ninclude-system-site-packages = false\n")
+
+    own = [os.path.normpath(os.path.join(project, path)) for path in python["paths"]]
+    of_image = [path for path in sys.path if python["keeps_image_packages"] and path.endswith("-packages")]
+    with open(os.path.join(packages, "ciro.pth"), "w") as file:
+        file.writelines(f"import sys; sys.path.append({path!a})\n" for path in own)
+        file.writelines(f"import site; site.addsitedir({path!a})\n" for path in [site, *of_image])

@@ -1,0 +1,98 @@
+"""Fills `outputs` with a copy of the code, and with one link for each data file.
+
+Invariants
+
+* A file that an earlier attempt has saved stays. So does one of an earlier run, unless today's code has a source file
+  of that name.
+* A copy is in the list of sent files before it exists, and appears whole. So no save takes it for a result.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import sys
+import time
+from collections.abc import Iterator
+
+from .names import some
+from .plan import CODE, DATA, END, LOG, OWNER, SENT, SOURCE_SUFFIXES
+
+
+def lay_out(files: str, outputs: str) -> None:
+    is_new_job = _take_over(outputs)
+    _copy_code(os.path.join(files, CODE), outputs, is_new_job)
+    for name in sorted(os.listdir(files)):
+        if name.startswith(DATA):
+            _link_data(os.path.join(files, name), outputs)
+
+
+def _take_over(outputs: str) -> bool:
+    """Removes the marks of an earlier attempt or run. Returns whether this job has not been here before."""
+    job, mark = os.environ["CIRO_JOB_ID"], os.path.join(outputs, OWNER)
+    _remove(os.path.join(outputs, END))
+    with contextlib.suppress(OSError), open(mark) as file:
+        if file.read() == job:
+            return False
+    _remove(os.path.join(outputs, LOG))
+    _remove(mark)
+    with open(mark, "w") as file:
+        file.write(job)
+    return True
+
+
+def _copy_code(tree: str, outputs: str, is_new_job: bool) -> None:
+    sources = dict(_files_with_directories(tree, outputs))
+    saved = {name for name in sources if os.path.lexists(os.path.join(outputs, name))}
+    replaced = {name for name in saved if is_new_job and name.endswith(SOURCE_SUFFIXES)}
+    if is_new_job:
+        _tell("today's code replaces the earlier run's", replaced)
+        _tell("these stay as the earlier run has left them, although the project has them too", saved - replaced)
+    copied = {name: source.stat() for name, source in sources.items() if name in replaced or name not in saved}
+
+    # The clock of a file system is coarser, so no later write gives a file this very time.
+    modified = time.time_ns() | 1
+    with open(os.path.join(outputs, SENT), "wb") as listed:
+        for name, about in copied.items():
+            listed.write(b"%d %d %b\0" % (about.st_size, modified, os.fsencode(name)))
+
+    draft = os.path.join(os.path.dirname(outputs), ".ciro-draft")
+    for name, about in copied.items():
+        shutil.copyfile(sources[name].path, draft)
+        os.chmod(draft, 0o755 if about.st_mode & 0o100 else 0o644)
+        os.utime(draft, ns=(modified, modified))
+        os.replace(draft, os.path.join(outputs, name))
+
+
+def _link_data(tree: str, outputs: str) -> None:
+    place = os.open(outputs, os.O_RDONLY)
+    for name, source in _files_with_directories(tree, outputs):
+        try:
+            os.symlink(source.path, name, dir_fd=place)
+        except FileExistsError:
+            continue
+    os.close(place)
+
+
+def _files_with_directories(tree: str, outputs: str) -> Iterator[tuple[str, os.DirEntry[str]]]:
+    """The files of a tree with their relative paths. It makes their directories in `outputs` on the way."""
+    directories = [""]
+    while directories:
+        directory = directories.pop()
+        os.makedirs(os.path.join(outputs, directory), exist_ok=True)
+        for entry in os.scandir(os.path.join(tree, directory)):
+            if entry.is_dir():
+                directories.append(f"{directory}{entry.name}/")
+            else:
+                yield directory + entry.name, entry
+
+
+def _remove(path: str) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(path)
+
+
+def _tell(what: str, names: set[str]) -> None:
+    if names:
+        print(f"ciro: {what}: {some(sorted(name.partition('/')[2] for name in names))}", file=sys.stderr)

@@ -1,0 +1,65 @@
+"""What the client and the runner agree on: the job's payload, and the names of its files."""
+
+from __future__ import annotations
+
+from typing import TypedDict
+
+# Shared files. The paths in the trees of code and data are those below `outputs`.
+RUNNER = ".ciro-packages"
+SITE = ".ciro-site"
+CODE = ".ciro-code"
+DATA = ".ciro-data-"
+
+# Below `outputs`.
+PROJECT = "project"
+HOME = "home"
+LOG = "ciro-output.log"
+# The files that the worker does not save while they are unchanged.
+SENT = ".ciro-sent"
+# The id of the job that has laid out the directory.
+OWNER = ".ciro-job"
+# An `End`. Without it, the files were saved while the command ran.
+END = ".ciro-end"
+
+# A command takes only the secrets that its job type lists, so all are in this one, as JSON.
+SECRETS = "FUNCTION_SECRETS"
+
+# The exit code for a failure of the runner or the client.
+FAILED = 125
+
+SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".sh", ".yaml", ".yml", ".toml", ".c", ".cc", ".cpp", ".cu", ".h")
+_PRIVATE = frozenset({".git", ".env", ".envrc", ".netrc", ".ssh", ".aws", "id_rsa", "id_ecdsa", "id_ed25519"})
+
+
+class Python(TypedDict):
+    """The virtual environment of the command."""
+
+    # Such as "Python 3.11 on x86_64", if the packages work only with that.
+    needs: str
+    # Directories for `sys.path`, below the project.
+    paths: list[str]
+    keeps_image_packages: bool
+
+
+class Plan(TypedDict):
+    command: list[str]
+    # Where it starts, below the project.
+    directory: str
+    env: dict[str, str]
+    # None: the image is taken as it is.
+    python: Python | None
+    # The columns and rows of a pseudo-terminal.
+    terminal: list[int] | None
+    # Whether both output streams go to one place on the client, so that their order matters.
+    merges_streams: bool
+
+
+class End(TypedDict):
+    exit_code: int
+    # What the command has made that does not come back.
+    notes: list[str]
+
+
+def is_private(name: str) -> bool:
+    """Workers do not save such a file or directory, and clients do not take one."""
+    return name in _PRIVATE or name.startswith(".env.")

@@ -1,0 +1,141 @@
+"""Runs the command, and copies its output to the job's log and to a file.
+
+Invariants
+
+* SIGTERM reaches the command as SIGINT, and the runner outlives it until the command has ended.
+* Standard input is empty, so a program that asks a question fails at once instead of waiting at the client's cost.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import select
+import signal
+import struct
+import subprocess
+import sys
+import termios
+import time
+from typing import NamedTuple
+
+from .plan import Plan
+
+_POLL_SECS = 0.1
+# After the command, its other processes get this long to pass on their output.
+_LINGER_SECS = 2
+_CANNOT_EXECUTE, _NOT_FOUND = 126, 127
+_PR_CAPBSET_DROP, _CAP_DAC_OVERRIDE = 24, 1
+
+
+class Ended(NamedTuple):
+    # As a shell gives it: 128 plus the number of a signal.
+    exit_code: int
+    has_left_processes: bool
+
+
+def run(plan: Plan, directory: str, variables: dict[str, str], log_path: str) -> Ended:
+    reader, writer = _terminal(*plan["terminal"]) if plan["terminal"] else os.pipe()
+    error_reader, error_writer = (reader, writer) if plan["merges_streams"] else os.pipe()
+    _obey_file_modes()
+    # A handler, unlike an ignored signal, is not inherited.
+    signal.signal(signal.SIGINT, lambda *_: None)
+    try:
+        command = subprocess.Popen(
+            plan["command"],
+            cwd=directory,
+            env=variables,
+            stdin=subprocess.DEVNULL,
+            stdout=writer,
+            stderr=error_writer,
+            start_new_session=True,
+        )
+    except OSError as error:
+        return Ended(_explain(plan["command"][0], error), False)
+    signal.signal(signal.SIGTERM, lambda *_: _interrupt(command.pid))
+    for descriptor in {writer, error_writer}:
+        os.close(descriptor)
+    log = os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    try:
+        return _copy_until_end(command.pid, {error_reader: 2, reader: 1}, log)
+    finally:
+        os.close(log)
+
+
+def _terminal(columns: int, rows: int) -> tuple[int, int]:
+    reader, writer = os.openpty()
+    fcntl.ioctl(writer, termios.TIOCSWINSZ, struct.pack("4H", rows, columns, 0, 0))
+    settings = termios.tcgetattr(writer)
+    # Lines end as they do in a file.
+    settings[1] &= ~termios.ONLCR
+    termios.tcsetattr(writer, termios.TCSANOW, settings)
+    return reader, writer
+
+
+def _obey_file_modes() -> None:
+    """Root could write to the shared files, which other jobs read."""
+    if os.geteuid() == 0:
+        import ctypes
+
+        ctypes.CDLL(None).prctl(_PR_CAPBSET_DROP, _CAP_DAC_OVERRIDE, 0, 0, 0)
+
+
+def _explain(program: str, error: OSError) -> int:
+    advice = {
+        errno.ENOENT: "the worker lacks it or its interpreter. Add its package, or use an --image that has it",
+        errno.EACCES: "it is not executable. Put its interpreter before it, such as python or bash",
+        errno.ENOEXEC: "it does not begin with #!. Put its interpreter before it, such as python or bash",
+    }
+    print(f"ciro: cannot start {program}: {advice.get(error.errno or 0, error.strerror)}", file=sys.stderr)
+    return _NOT_FOUND if error.errno == errno.ENOENT else _CANNOT_EXECUTE
+
+
+def _interrupt(group: int) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(group, signal.SIGINT)
+
+
+def _copy_until_end(pid: int, streams: dict[int, int], log: int) -> Ended:
+    """`streams` has the descriptor to write to for each one to read from."""
+    exit_code = None
+    while exit_code is None:
+        _copy_ready(streams, log)
+        exit_code = _reap(pid, waits=not streams)
+    give_up = time.monotonic() + _LINGER_SECS
+    while streams and time.monotonic() < give_up:
+        _copy_ready(streams, log)
+    return Ended(exit_code, has_left_processes=bool(streams))
+
+
+def _copy_ready(streams: dict[int, int], log: int) -> None:
+    """Removes the streams that have ended."""
+    for reader in select.select(list(streams), [], [], _POLL_SECS)[0]:
+        try:
+            data = os.read(reader, 1 << 16)
+        except OSError:
+            # That is how a pseudo-terminal ends.
+            data = b""
+        if not data:
+            del streams[reader]
+            continue
+        _write(streams[reader], data)
+        # A full disk is for the command to report.
+        with contextlib.suppress(OSError):
+            _write(log, data)
+
+
+def _write(descriptor: int, data: bytes) -> None:
+    while data:
+        data = data[os.write(descriptor, data) :]
+
+
+def _reap(pid: int, waits: bool) -> int | None:
+    """The command's exit code, if it has ended. In a container, the runner also inherits all orphans."""
+    while True:
+        ended, status = os.waitpid(-1, 0 if waits else os.WNOHANG)
+        if ended == 0:
+            return None
+        if ended == pid:
+            return os.WEXITSTATUS(status) if os.WIFEXITED(status) else 128 + os.WTERMSIG(status)

@@ -1,0 +1,42 @@
+"""Prepares a run, starts its command, and repeats the command's exit code.
+
+The parent directory of `outputs` belongs to the attempt, and is not saved. It gets the virtual environment, the caches
+and the temporary files.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+from . import environment, layout, leftovers, process
+from .plan import END, FAILED, LOG, PROJECT, End, Plan
+
+
+def main(files: str, outputs: str) -> int:
+    plan: Plan = json.load(sys.stdin.buffer)
+    try:
+        return _run(plan, files, outputs)
+    except (OSError, environment.Unsuitable) as error:
+        print(f"ciro: the run has failed on its worker: {error}", file=sys.stderr)
+        return FAILED
+
+
+def _run(plan: Plan, files: str, outputs: str) -> int:
+    scratch = os.path.dirname(outputs)
+    variables = environment.prepare(plan, files, outputs)
+    layout.lay_out(files, outputs)
+    directory = os.path.normpath(os.path.join(outputs, PROJECT, plan["directory"]))
+    os.makedirs(directory, exist_ok=True)
+    own_names = set(os.listdir(scratch))
+
+    ended = process.run(plan, directory, {**variables, "PWD": directory}, os.path.join(outputs, LOG))
+
+    notes = leftovers.notes_on(files, outputs, variables["TMPDIR"], own_names)
+    if ended.has_left_processes:
+        notes.append("background processes were ended with the command; a script waits for them with `wait`")
+    end: End = {"exit_code": ended.exit_code, "notes": notes}
+    with open(os.path.join(outputs, END), "w") as file:
+        json.dump(end, file)
+    return ended.exit_code

@@ -1,0 +1,11 @@
+"""The entry point of a run on a worker: `python ciro_runner.py FILES OUTPUTS <plan`.
+
+It has the name and the place of the functions' runner, because the owners' job types name that file.
+"""
+
+import sys
+
+if __name__ == "__main__":
+    from _ciro_run.runner import main
+
+    sys.exit(main(*sys.argv[1:]))

@@ -1,0 +1,218 @@
+"""Chooses a run's job type, resources and timeout from what the workers offer, and refuses a run that none could take.
+
+Pure. The auction still decides, so this only spares the user an upload and a wait that lead nowhere.
+"""
+
+import collections
+import math
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from .._errors import CiroError
+from .._functions.job_options import COMMAND
+from .._functions.packages.bundle import VERSION
+from .money import Funds
+from .screen import counted, duration_text, size_text
+
+# It has a compiler, and the libraries that the slim one lacks.
+IMAGE = f"docker.io/library/python:{VERSION}"
+_TIMEOUT_SECS, _TIMEOUT_SECS_MIN = 8 * 3600, 60
+# CPUs and MiB, without and with a GPU.
+_USUAL = {False: (2, 4096), True: (4, 12288)}
+# A shorter rest of the owners' hours or of the balance is not taken for the default timeout: the run waits instead.
+_WORTHWHILE_SECS = 3600
+# For the upload, and for prices that change meanwhile.
+_MARGIN_SECS, _MARGIN = 300, 0.95
+
+# An item of `offers` in `GET /job-types`, with the `type` and `network` of its job type.
+Offer = dict[str, Any]
+
+
+class Wishes(NamedTuple):
+    gpus: int
+    cpus: float | None
+    ram_mb: int | None
+    trusted: bool
+    image: str | None
+    type: str | None
+
+
+class Placement(NamedTuple):
+    """The offers have one type and one architecture."""
+
+    offers: list[Offer]
+    image: str | None
+    resources: dict[str, Any]
+    # It has less than the usual CPUs or memory.
+    is_reduced: bool
+
+    def type(self) -> str:
+        return str(self.offers[0]["type"])
+
+    def architecture(self) -> str:
+        return str(self.offers[0]["architecture"] or "x86_64")
+
+    def hourly_price(self, offer: Offer) -> float:
+        prices, wanted = offer["hourly_prices"], self.resources
+        rent = int(prices["per_cpu"]) * wanted["cpus"] + int(prices["per_gpu"]) * wanted.get("gpus", 0)
+        return float(rent + int(prices["per_memory_gb"]) * wanted["ram_mb"] / 1024)
+
+    def seconds_for(self, offer: Offer, amount: int) -> float:
+        """The longest timeout for which this worker's bid is at most `amount`."""
+        rest, hourly = amount - int(offer["fixed_price"] or 0), self.hourly_price(offer)
+        return 0 if rest < 0 else rest / hourly * 3600 if hourly else math.inf
+
+    def bid(self, offer: Offer, seconds: int) -> int:
+        return math.ceil(int(offer["fixed_price"] or 0) + self.hourly_price(offer) * seconds / 3600)
+
+
+def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
+    image = full_image_name(wishes.image or IMAGE)
+    offers = [{**offer, "type": it["type"], "network": it.get("network")} for it in job_types for offer in it["offers"]]
+    offers = _with_python(offers, wishes, image)
+    offers = _keep(offers, lambda it: it["runs"], "no worker is new enough for runs", "Their owners must upgrade them.")
+    hint = "A run pays for its time, so an owner must set price.per_cpu_hour or price.per_gpu_hour, or no price at all."
+    offers = _keep(offers, lambda it: it["metered"], "no worker has hourly prices", hint)
+    hint = "Leave out --trusted, or ask the operator to run `ciro-coordinator worker trust`."
+    offers = _keep(offers, lambda it: it["trusted"] or not wishes.trusted, "no worker for it is trusted", hint)
+    offers = _large_enough(offers, wishes)
+    offers = _of_one_kind([it for it in offers if it["ready"]] or offers)
+    resources, is_reduced = _resources(offers, wishes)
+    offers = [it for it in offers if it["cpus"] >= resources["cpus"] and it["ram_mb"] >= resources["ram_mb"]]
+    return Placement(offers, image if offers[0]["images"] else None, resources, is_reduced)
+
+
+def _keep(offers: list[Offer], fits: Callable[[Offer], object], detail: str, hint: str) -> list[Offer]:
+    if kept := [offer for offer in offers if fits(offer)]:
+        return kept
+    raise CiroError("no_worker_fits", detail, hint)
+
+
+def _with_python(offers: list[Offer], wishes: Wishes, image: str) -> list[Offer]:
+    _keep(offers, bool, "no worker is connected", "An owner adds one with `ciro-worker join`.")
+    types = ", ".join(sorted({it["type"] for it in offers if it["images"] or it["type"].startswith("python3_")}))
+    images = ", ".join(sorted({pattern for it in offers for pattern in it["images"]}))
+    have = f"The workers' types for runs are: {types or 'none'}. The images that they allow are: {images or 'none'}."
+    if wishes.type:
+        offers = _keep(offers, lambda it: it["type"] == wishes.type, f"no worker has the type {wishes.type}", have)
+    if wishes.image:
+        return _keep(offers, lambda it: _allows(it["images"], image), f"no worker allows the image {image}", have)
+    hint = f"{have} Install ciro with a version of Python that they have, or use --image."
+    detail = f"no worker has Python {VERSION}, or allows the image {image}"
+    return _keep(offers, lambda it: it["type"] == COMMAND or _allows(it["images"], image), detail, hint)
+
+
+def _large_enough(offers: list[Offer], wishes: Wishes) -> list[Offer]:
+    def fits(offer: Offer) -> bool:
+        return bool(offer["gpus"] >= wishes.gpus and offer["cpus"] >= cpus and offer["ram_mb"] >= ram_mb)
+
+    cpus, ram_mb = wishes.cpus or 0, wishes.ram_mb or 0
+    sizes = sorted({(it["gpus"], it["cpus"], it["ram_mb"]) for it in offers}, reverse=True)[:3]
+    have = "; ".join(resources_text(cpus, ram_mb, gpus) for gpus, cpus, ram_mb in sizes)
+    detail = f"no worker for it has {resources_text(cpus, ram_mb, wishes.gpus)}"
+    return _keep(offers, fits, detail, f"The largest have {have}.")
+
+
+def _of_one_kind(offers: list[Offer]) -> list[Offer]:
+    """Prefers a type without a container, then one with a network, and then the most workers."""
+    workers = collections.Counter[tuple[str, str | None]]()
+    for offer in offers:
+        workers[offer["type"], offer["architecture"]] += offer["workers"]
+    best = max(offers, key=lambda it: (not it["images"], bool(it["network"]), workers[it["type"], it["architecture"]]))
+    return [it for it in offers if (it["type"], it["architecture"]) == (best["type"], best["architecture"])]
+
+
+def _resources(offers: list[Offer], wishes: Wishes) -> tuple[dict[str, Any], bool]:
+    usual_cpus, usual_ram_mb = _USUAL[wishes.gpus > 0]
+    cpus, ram_mb = wishes.cpus or usual_cpus, wishes.ram_mb or usual_ram_mb
+    largest = max(offers, key=lambda it: min(it["cpus"] / cpus, 1) + min(it["ram_mb"] / ram_mb, 1))
+    resources = {"cpus": min(cpus, largest["cpus"]), "ram_mb": min(ram_mb, largest["ram_mb"])}
+    is_reduced = resources != {"cpus": cpus, "ram_mb": ram_mb}
+    return resources | ({"gpus": wishes.gpus} if wishes.gpus else {}), is_reduced
+
+
+def resources_text(cpus: float, ram_mb: int, gpus: int) -> str:
+    parts = [(gpus, counted(gpus, "GPU")), (cpus, counted(cpus, "CPU")), (ram_mb, f"{ram_mb / 1024:.3g} GiB")]
+    return ", ".join(text for amount, text in parts if amount)
+
+
+def with_cache_for(placement: Placement, size: int) -> Placement | None:
+    offers = [it for it in placement.offers if it["cache_bytes"] is None or it["cache_bytes"] >= size]
+    return placement._replace(offers=offers) if offers else None
+
+
+def cache_text(placement: Placement) -> str:
+    return size_text(max(it["cache_bytes"] for it in placement.offers))
+
+
+class Timeout(NamedTuple):
+    seconds: int
+    # What has made it shorter than the default.
+    limited_by: str = ""
+
+
+def timeout(placement: Placement, wanted: int | None, funds: Funds) -> Timeout:
+    """A bid covers the whole timeout, so the default is what half of the workers can take."""
+    offers = placement.offers
+    longest = [it["max_run_secs"] or math.inf for it in offers]
+    if wanted and wanted > max(longest):
+        hint = f"The workers' limits and hours allow --timeout {duration_text(max(longest))}."
+        raise CiroError("no_worker_fits", f"no worker takes a run of {duration_text(wanted)}", hint)
+    _check_money(placement, wanted or _TIMEOUT_SECS_MIN, funds)
+    if wanted:
+        return Timeout(wanted)
+    limits = [Timeout(_TIMEOUT_SECS), _limit(_median(longest), "the workers' limits")]
+    limits.append(_limit(_by_hours(offers), "the owners' hours"))
+    if funds.max_price is not None:
+        limits.append(_limit(_bought(placement, funds.max_price), funds.max_price_text()))
+    if funds.available is not None:
+        bought = _bought(placement, funds.available)
+        bought = bought if bought >= _WORTHWHILE_SECS else _bought(placement, funds.available + funds.reserved)
+        limits.append(_limit(bought, "your balance"))
+    return min(limits)
+
+
+def _limit(seconds: float, why: str) -> Timeout:
+    return Timeout(max(int(min(seconds, _TIMEOUT_SECS) // 60 * 60), _TIMEOUT_SECS_MIN), why)
+
+
+def _median(values: list[float]) -> float:
+    return sorted(values)[len(values) // 2]
+
+
+def _by_hours(offers: list[Offer]) -> float:
+    left = max(math.inf if it["secs_left"] is None else it["secs_left"] - _MARGIN_SECS for it in offers)
+    return left if left >= _WORTHWHILE_SECS else max(it["max_run_secs"] for it in offers) - _MARGIN_SECS
+
+
+def _bought(placement: Placement, amount: int) -> float:
+    seconds = [placement.seconds_for(offer, amount) for offer in placement.offers]
+    return _median([it for it in seconds if it >= _TIMEOUT_SECS_MIN] or seconds) * _MARGIN
+
+
+def _check_money(placement: Placement, seconds: int, funds: Funds) -> None:
+    least = min(placement.bid(offer, seconds) for offer in placement.offers)
+    asks = f"the cheapest worker asks {funds.text(least)} for a timeout of {duration_text(seconds)}"
+    shorter = "" if seconds == _TIMEOUT_SECS_MIN else " Without --timeout, the run gets the time that this pays for."
+    if funds.max_price is not None and least > funds.max_price:
+        raise CiroError(
+            "price_too_low", f"{asks}, which is above {funds.max_price_text()}", f"Raise --max-price.{shorter}"
+        )
+    if funds.available is not None and least > (owned := funds.available + funds.reserved):
+        raise CiroError("balance_low", f"{asks}, and your balance has {funds.text(owned)}", f"Ask for credit.{shorter}")
+
+
+def full_image_name(name: str) -> str:
+    """As in `src/domain/container.rs`. The node refuses a name that is not valid."""
+    first, slash, rest = name.partition("/")
+    has_registry = slash and ("." in first or ":" in first or first == "localhost")
+    registry, path = (first, rest) if has_registry else ("docker.io", name)
+    return f"{registry}/{'library/' * (registry == 'docker.io' and '/' not in path)}{path}"
+
+
+def _allows(patterns: Sequence[str], image: str) -> bool:
+    tagged, at, digest = image.partition("@")
+    directory, _, last = tagged.rpartition("/")
+    repository, tag = f"{directory}/{last.partition(':')[0]}", last.partition(":")[2] or "latest"
+    full = f"{repository}@{digest}" if at else f"{repository}:{tag}"
+    return any(it in (repository, full) or (it.endswith("/") and full.startswith(it)) for it in patterns)

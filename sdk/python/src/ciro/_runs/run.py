@@ -1,0 +1,107 @@
+"""A run as the cluster shows it, and how the user's runs are found."""
+
+import contextlib
+import datetime
+import re
+import time
+import uuid
+from collections.abc import AsyncGenerator
+from typing import Any
+
+from .._ends import FINAL
+from .._errors import ApiError, CiroError
+from .._transport import Transport
+
+LEVEL = 8
+# It is also the name of a directory on any system.
+NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
+_PAGE = 100
+
+
+class Run:
+    """`job` has the fields of `GET /jobs/{id}` at some moment."""
+
+    def __init__(self, job: dict[str, Any]) -> None:
+        self.job = job
+        self.id: str = job["id"]
+        self.name: str = job.get("name") or job["id"]
+        self.project: str = job["run"]["project"]
+        self.state: str = job["state"]
+        self.attempt: int = job["attempt"]
+        self.has_ended = self.state in FINAL
+
+    def machine(self) -> str:
+        """Empty while it has none."""
+        return str(self.job.get("worker_name") or (self.job["worker_id"] or "")[-8:])
+
+    def seconds(self) -> float | None:
+        """Of its last attempt."""
+        if not self.job["assigned_at"]:
+            return None
+        end = time_of(self.job["finished_at"]) if self.job["finished_at"] else time.time()
+        return max(0, end - time_of(self.job["assigned_at"]))
+
+    def error_code(self) -> str:
+        return str(self.job["error"]["code"]) if self.state == "failed" and self.job["error"] else ""
+
+    def exit_code(self) -> int | None:
+        """Of its command, if that has ended the run."""
+        if self.error_code() in ("exit_code", "signal", "out_of_memory"):
+            code = self.job["error"].get("exit_code")
+            return int(code) if code in range(1, 256) else None
+        return 0 if self.state == "completed" else None
+
+
+def time_of(text: str) -> float:
+    return datetime.datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
+
+
+async def read(transport: Transport, job_id: str, **query: str | int) -> Run:
+    return Run(await transport.call("GET", f"/jobs/{job_id}", query or {"consistency": "linearizable"}))
+
+
+async def own_runs(transport: Transport, **filters: str) -> AsyncGenerator[Run, None]:
+    """The runs of this client that match the filters of `GET /jobs`. With `order="newest"`, only those in memory."""
+    client = (await transport.call("GET", "/access/me"))["client"]
+    query: dict[str, str | int] = {"run": "true", "state": "all", "limit": _PAGE, "consistency": "linearizable"}
+    query |= filters | ({"client": client} if client else {})
+    while True:
+        page = await _page(transport, query)
+        for job in page["jobs"]:
+            if job["client"] == client:
+                yield Run(job)
+        if not page["next_cursor"]:
+            return
+        query["cursor"] = page["next_cursor"]
+
+
+async def _page(transport: Transport, query: dict[str, str | int]) -> Any:
+    try:
+        return await transport.call("GET", "/jobs", query)
+    except ApiError as error:
+        raise (too_old() if error.field == "run" else error) from None
+
+
+def too_old() -> CiroError:
+    hint = "Its operator must upgrade the nodes to version 0.7.0, and raise the feature level."
+    return CiroError("not_available", f"runs need a cluster at feature level {LEVEL}", hint)
+
+
+async def newest(transport: Transport, project: str | None = None, **filters: str) -> Run | None:
+    """Among the jobs in memory."""
+    async with contextlib.aclosing(own_runs(transport, order="newest", **filters)) as runs:
+        async for run in runs:
+            if project in (None, run.project):
+                return run
+    return None
+
+
+async def named(transport: Transport, name: str) -> Run:
+    """`name` may also be the id of the run's job."""
+    if run := await newest(transport, name=name):
+        return run
+    if older := [run async for run in own_runs(transport, name=name)]:
+        return max(older, key=lambda run: int(run.job["submitted_index"]))
+    with contextlib.suppress(ValueError, KeyError, ApiError):
+        return await read(transport, str(uuid.UUID(name)))
+    raise CiroError("unknown_run", f"you have no run with the name {name}", "`ciro ps` lists your runs.")
