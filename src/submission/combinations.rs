@@ -196,6 +196,8 @@ mod tests {
         vec![
             (json!({"resume_from": {"sha256": "ab".repeat(32), "size": 1}}), "resume_from"),
             (json!({"save_grace_secs": 1}), "save_grace_secs"),
+            (json!({"resumable": false}), "resumable"),
+            (json!({"run": {"project": "a", "command": "b"}}), "run"),
             (json!({"save_every_secs": 1, "redundancy": 2, "check": true, "metered": true}), "save_every_secs"),
             (json!({"save_every_secs": 1, "check": true, "metered": false}), "save_every_secs"),
             (json!({"save_every_secs": 1, "metered": false, "outputs": false}), "save_every_secs"),
@@ -220,8 +222,6 @@ mod tests {
             (json!({"check": {"args": ["judge"]}, "files": claimed}), "files"),
             (json!({"check": {"args": ["judge"]}}), "check.args"),
             (json!({"check": {"args": []}, "image": "python", "files": claimed}), "image"),
-            (json!({"resumable": false}), "resumable"),
-            (json!({"run": {"project": "a", "command": "b"}}), "run"),
             (json!({"keep_warm_secs": 1, "check": true}), "keep_warm_secs"),
             (json!({"keep_warm_secs": 1, "redundancy": 2}), "keep_warm_secs"),
             (json!({"keep_warm_secs": 1, "save_every_secs": 1}), "keep_warm_secs"),

@@ -10,7 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::{JobId, PeerId};
+use ciro_domain::files::FileRef;
+use ciro_domain::{Digest, JobId, PeerId};
 use ciro_mesh::{Lane, Topic};
 use rand::{Rng as _, RngCore as _};
 use serde_json::Value;
@@ -326,5 +327,36 @@ async fn a_worker_that_never_finishes_a_job_loses_it_at_the_timeout() {
     let job = cluster.client.ended(1, &ticket.id, secs(60)).await;
     assert_eq!((&job["state"], &job["attempt"]), (&"completed".into(), &2.into()), "{job}");
     assert_ne!(job["worker_id"], intruder.mesh.id().to_string(), "{job}");
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_checkpoint_in_parts_cannot_claim_the_digest_of_other_bytes() {
+    let cluster = Cluster::start(1, 0).await;
+    let (node, intruder) = (ids(&cluster)[0], Intruder::join(NETWORK, cluster.addresses(), &cluster.tasks).await);
+    intruder.connected(node).await;
+    intruder.register_with(node, "train", &["metered", "checkpoints", "checkpoints:train"]).await.unwrap();
+    let submission = serde_json::json!({"type": "train", "payload": "", "save_every_secs": 1});
+    let id = cluster.client.accepted(0, "train", &submission).await.body["id"].as_str().unwrap().to_owned();
+    cluster.client.in_state(0, &id, "running", secs(30)).await;
+    let file = |bytes: &[u8]| wire::file_to_proto(FileRef { sha256: Digest::of(bytes), size: bytes.len() as u64 });
+    for (number, claimed, code, status) in [(1, *b"code", "refused", 404), (2, [0; 4], "", 200)] {
+        let save = proto::SaveCheckpoint {
+            attempt: Some(wire::attempt_ref(id.parse().unwrap(), 1)),
+            number,
+            file: Some(file(&claimed)),
+            parts: vec![file(&[0]), file(&[0; 3])],
+            ..Default::default()
+        };
+        let request = wire::encode(&proto::FileRequest { body: Some(proto::file_request::Body::Save(save)) });
+        let reply = until(secs(30), "the node has decided", async || {
+            let reply = intruder.mesh.request(node, Lane::Files, request.clone(), secs(10)).await.ok()?;
+            wire::decode::<proto::FileReply>(reply).filter(|reply| reply.code != "copying")
+        })
+        .await;
+        assert_eq!(reply.code, code, "{reply:?}");
+        assert_eq!(crate::files::get(&cluster.client, 0, &crate::files::name(&claimed)).await.unwrap().0, status);
+    }
+    cluster.client.cancel(0, &id).await;
     cluster.finish().await;
 }

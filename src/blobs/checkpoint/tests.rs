@@ -1,10 +1,13 @@
 //! Open files, links, times and parts, and lists that a stranger has written.
 
+mod omitted;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::fs::{MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, SystemTime};
 
@@ -24,12 +27,18 @@ struct Job {
     root: TempDir,
     stage: Stage,
     worker: TempDir,
+    omitted: Omitted,
 }
 
 impl Job {
     fn new(root: TempDir, interval: Duration) -> Self {
         let worker = tempdir().unwrap();
-        Self { root, stage: Stage::create(worker.path().join("stage"), interval).unwrap(), worker }
+        Self {
+            root,
+            stage: Stage::create(worker.path().join("stage"), interval).unwrap(),
+            worker,
+            omitted: Omitted::default(),
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -43,8 +52,7 @@ impl Job {
     fn pack(&mut self, open: &[(&str, Writing)]) -> (Packed, Vec<PathBuf>) {
         let (root, seen_as) = (self.root.path(), Path::new("/work/outputs"));
         let writing = |name: &Path, _| open.iter().find(|(open, _)| name == Path::new(open)).map(|(_, how)| *how);
-        let outputs =
-            Outputs { root, seen_as, max_bytes: u64::MAX, leaves_out_large: false, omitted: &Omitted::default() };
+        let outputs = Outputs { root, seen_as, max_bytes: u64::MAX, leaves_out_large: false, omitted: &self.omitted };
         let listing = self.stage.list(&outputs, writing).unwrap();
         (self.stage.pack(&listing, u64::MAX, &GO).unwrap(), listing.left_out().cloned().collect())
     }
@@ -199,7 +207,7 @@ fn unchanged_files_give_the_same_parts_and_the_stage_has_each_file_once() {
         let packed = job.pack(&[]).0;
         let (whole, parts) = packed.digests(&packed.cut(65_536)).unwrap();
         assert_eq!(whole.sha256, Digest::of(&bytes(&packed)));
-        assert_eq!(packed.cut(packed.size()).len(), 1);
+        assert_eq!(packed.cut(u64::MAX).len(), 1, "no file is large");
         parts
     };
     let first = parts(&mut job);
@@ -211,6 +219,26 @@ fn unchanged_files_give_the_same_parts_and_the_stage_has_each_file_once() {
     assert_eq!(job.staged_bytes(), 600_006 + 22);
     drop(job.stage);
     assert_eq!(fs::read_dir(job.worker.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn the_cuts_of_a_large_file_stay_while_it_and_its_neighbours_grow() {
+    const MIB: u64 = 1 << 20;
+    let directory = Arc::new(copy::Directory(tempdir().unwrap().path().to_owned()));
+    let lengths = |sizes: &[u64]| -> Vec<u64> {
+        let copy = |size| copy::Copy { directory: Arc::clone(&directory), number: 0, size, is_executable: false };
+        let entries = sizes.iter().map(|size| (PathBuf::from("file"), Some(Arc::new(copy(*size)))));
+        Packed::new(entries, vec![]).cut(2 << 30).iter().map(|part| part.end - part.start).collect()
+    };
+    let unchanged = [1_000_000_000, 5 * MIB, 50 * MIB];
+    let first = lengths(&[&unchanged[..], &[60 * MIB]].concat());
+    for grown in [70 * MIB, 1_100 * MIB, 9_000 * MIB] {
+        let later = lengths(&[&unchanged[..], &[grown]].concat());
+        assert_eq!(later[..first.len() - 2], first[..first.len() - 2], "all but the last part and the archive's end");
+    }
+    for (files, size) in [(5_000, 2 * MIB), (160, 64 * MIB), (20, 500 * MIB)] {
+        assert!((files.min(100)..=PARTS_MAX).contains(&lengths(&vec![size; files]).len()), "{files} files");
+    }
 }
 
 #[test]

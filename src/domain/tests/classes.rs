@@ -25,6 +25,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
     let resources = E::Resources(Resources { millicpus: 1_000, ram_mb: 1, gpus: is_other.into() });
     let outputs = OutputsOf { name: name.clone(), jobs: [job(1)].into(), is_directory: is_other };
     let check_of = CheckOf { job: job(1), lot: 1, claimed: is_other.then_some(FILE), repeats: None };
+    let labels = crate::project_run::Labels { project: name.clone(), command: name.clone() };
     vec![
         vec![E::Name(name.as_str().into()), E::Map(name.as_str().into()), E::Stages([].into())],
         vec![E::DisconnectGraceSecs(1), E::ExitIsFinal, E::KeepWarmSecs(1)],
@@ -53,6 +54,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::SharedUris([("a".to_owned(), if is_other { "http://a" } else { "https://a" }.to_owned())].into())],
         vec![E::SaveEverySecs(1), E::ResumeFrom(FILE)],
         vec![E::SaveEverySecs(1), if is_other { E::SaveGraceSecs(1) } else { E::SplitCheckpoint }],
+        vec![E::SaveEverySecs(1), if is_other { E::NotResumable } else { E::Run(labels.into()) }],
         vec![E::Model(ModelRequest { name, path: ModelPath::Chat }.into())],
     ]
 }
@@ -81,7 +83,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn an_option_that_changes_the_obstacles_changes_the_class(chosen in prop::collection::vec(0..36_usize, 0..4)) {
+    fn an_option_that_changes_the_obstacles_changes_the_class(chosen in prop::collection::vec(0..2 * options(false).len(), 0..4)) {
         let all = [options(false), options(true)].concat();
         let spec = chosen.iter().fold(fixtures::spec(), |spec, choice| with(spec, &all[*choice]));
         for worker in &workers() {

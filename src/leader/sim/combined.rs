@@ -10,6 +10,7 @@ use ciro_domain::dependencies::{ChildCommand, EndedParent, Verdict};
 use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
 use ciro_domain::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
+use ciro_domain::project_run::{Labels, Unsaved};
 use ciro_domain::run::Run;
 use ciro_domain::tokens::{Delivered, TokenPrices, Usage};
 use ciro_domain::{Command, Digest, Job, JobSpec, Price};
@@ -71,6 +72,11 @@ impl World {
                 _ if allows_failure => spec.set_extension(JobExtension::AllowsFailedParents),
                 _ => {}
             }
+            if n % 6 == 0 {
+                let labels = Labels { project: "nets".to_owned(), command: "train".to_owned() };
+                spec.set_extension(JobExtension::Run(labels.into()));
+                spec.set_extension(JobExtension::NotResumable);
+            }
             if has_parent || n % 3 == 2 {
                 spec.set_extension(JobExtension::After([parent].into()));
             }
@@ -114,6 +120,10 @@ impl World {
         let copies = Copies::Bucket(Object { cluster_id: 1, uuid: job.id.0 });
         let Save { job: id, attempt, worker, .. } = save;
         let command = match used_ms % 4 {
+            0 if job.spec.is_run() => {
+                let unsaved = Unsaved { of: (attempt, number), worker, kept: Some(file) };
+                SaveCommand::LastFailed { job: id, unsaved, why: "the store is full".to_owned() }
+            }
             0 => SaveCommand::Failed { job: id, attempt, worker, number, why: "the disk is full".to_owned() },
             1 => SaveCommand::Part {
                 save,

@@ -63,10 +63,15 @@ impl Intruder {
     }
 
     pub async fn register(&self, node: PeerId, kind: &str) -> Option<proto::WorkerReply> {
+        self.register_with(node, kind, &[]).await
+    }
+
+    pub async fn register_with(&self, node: PeerId, kind: &str, features: &[&str]) -> Option<proto::WorkerReply> {
         let capabilities = job_proto::Capabilities {
             job_types: vec![kind.to_owned()],
             max_parallel_jobs: 64,
             cpu_cores: 64,
+            features: features.iter().map(|&feature| feature.to_owned()).collect(),
             ..Default::default()
         };
         let location = Some(job_proto::Location::default());
@@ -137,6 +142,12 @@ impl Freeloader {
     }
 
     fn accept(&mut self, request: Request) {
+        // Every file that it offers consists of zeros.
+        if request.lane == Lane::Fetch {
+            let range: proto::FetchRange = wire::decode(request.body).expect("well formed");
+            let zeros = proto::FetchReply { data: vec![0; range.length as usize].into(), ..Default::default() };
+            return request.reply.send(wire::encode(&zeros));
+        }
         let order: Option<proto::CoordinatorRequest> = wire::decode(request.body);
         let Some(proto::coordinator_request::Body::Assign(assign)) = order.and_then(|order| order.body) else {
             return request.reply.refuse("never");

@@ -8,7 +8,11 @@ use crate::batches::{BatchCommand, BatchKey, Entry};
 use crate::books::payouts::{NewPayment, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
 use crate::calls::CallsNote;
-use crate::feature_level::{BILLS, PEOPLE, Rule};
+use crate::checkpoints::SaveCommand;
+use crate::extension::{JobExtension, WorkerExtension};
+use crate::feature_level::{BILLS, PEOPLE, RUNS, Rule};
+use crate::files::{FileCommand, FileRef};
+use crate::project_run::{self, Labels, Unsaved};
 use crate::{Command, Digest, LogEntry, Price, State, fixtures};
 
 /// The client of [`fixtures::create_token`].
@@ -29,7 +33,48 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
         entry.commands.extend(for_batches(state, &mut generator.dice));
         entry.commands.splice(..0, calls_note(state, &mut generator.dice));
     }
+    if state.level() >= RUNS {
+        entry.commands.iter_mut().for_each(add_runs);
+        entry.commands.extend(last_save(state, &mut generator.dice));
+    }
     entry
+}
+
+/// A command that is sent twice stays the same, so this draws no numbers.
+fn add_runs(command: &mut Command) {
+    match command {
+        Command::Submit(submit) if submit.spec.saves() => {
+            let choice = Digest::of(&submit.id.0).0[0];
+            if choice & 1 == 0 {
+                submit.spec.set_extension(JobExtension::NotResumable);
+            }
+            if choice & 2 == 0 {
+                let labels = Labels { project: "nets".to_owned(), command: "train".to_owned() };
+                submit.spec.set_extension(JobExtension::Run(labels.into()));
+            }
+        }
+        Command::RegisterWorker { capabilities, .. } => {
+            if let Some(WorkerExtension::Features(features)) = capabilities.extensions.first_mut() {
+                features.push(project_run::FEATURE.to_owned());
+            }
+        }
+        _ => {}
+    }
+}
+
+/// For a job in any state, and often with a number that is stored already.
+fn last_save(state: &State, dice: &mut Dice) -> Option<Command> {
+    let saving = state.jobs_after(None).filter(|job| job.spec.saves());
+    let runs: Vec<_> = saving.filter_map(|job| Some((job.id, job.attempt, job.runs.last()?.award.worker))).collect();
+    let (job, attempt, worker) = dice.pick(&runs)?;
+    let kept = dice.one_in(2).then_some(FileRef { sha256: Digest::default(), size: 1 });
+    let unsaved = Unsaved { of: (attempt, dice.below(4) as u32), worker, kept };
+    let command = match dice.below(20) {
+        0 => SaveCommand::LastFailed { job, unsaved, why: "the store is full".to_owned() },
+        1 => SaveCommand::Final { job, attempt, worker },
+        _ => return None,
+    };
+    Some(FileCommand::Checkpoint(command.into()).into())
 }
 
 /// Few keys, so that many commands are repeats or conflicts.
