@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 
 use ciro_domain::access::Invitation;
 use nix::unistd::geteuid;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::harness::cluster::{Cluster, WITH_TOKENS};
@@ -118,6 +118,31 @@ async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_othe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_learns_the_limits_and_prices_of_a_worker_as_soon_as_it_has_joined() {
+    let (cluster, ben) = (Cluster::closed(1).await, Person::new());
+    let told = said(&mut cluster.local(0, &["invite", "eva"]), 0);
+    assert!(told.contains("pip install ./ciro_client-") && told.contains("ciro login LINE"), "{told}");
+    let line = cluster.invite_person(&["ben"]);
+    let terms = ["--disk", "3g", "--cpus", "1", "--per-cpu-hour", "7", "--price", "2", "--name", "attic"];
+    let joined = said(&mut ben.owner(&[&["join", &line, "--run", "sha256", "--yes"], &terms[..]].concat()), 0);
+    assert!(joined.contains("Disk: 3072 MiB"), "{joined}");
+
+    let answer = run(&mut cluster.local(0, &["--json", "job", "types"]));
+    let types: Value = serde_json::from_str(&answer).unwrap();
+    assert!(types["closed"] == true && types["max_file_bytes"] == 2_u64 << 30 && !answer.contains("attic"), "{answer}");
+    let sha256 = &types["job_types"][0];
+    assert!(sha256["returns"] == "stdout" && sha256["network"] == true, "{answer}");
+    let expected = json!({
+        "workers": 1, "ready": true, "trusted": false, "cpus": 1, "architecture": std::env::consts::ARCH, "metered": true,
+        "runs": false, "hourly_prices": { "per_gpu": "0", "per_cpu": "7", "per_memory_gb": "0" }, "fixed_price": "2",
+        "cache_bytes": 3_u64 << 30, "checkpoint_bytes": 3_u64 << 30, "max_run_secs": 86_400, "secs_left": null,
+    });
+    for (field, value) in expected.as_object().unwrap() {
+        assert_eq!(sha256["offers"][0].get(field), Some(value), "{field} in {answer}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_line_gives_a_worker_and_a_login_that_outlive_the_inviting_node_until_it_is_revoked() {
     let mut cluster = Cluster::closed(3).await;
     let names_all = |line: &String| line.parse::<Invitation>().unwrap().nodes.len() == 3;
@@ -211,6 +236,15 @@ async fn a_shell_without_a_sandbox_needs_a_confirmation_a_harmless_account_and_a
 
     said(&mut client.client(&["login", &line]), 0);
     assert!(said(&mut client.client(&["job", "run", "--type", "sh", "--payload", "id -u"]), 0).contains("65534"));
+    let with_variable = ["job", "run", "--type", "sh", "--env", "RATE=0.25", "--payload", "echo rate $RATE"];
+    assert!(said(&mut client.client(&with_variable), 0).contains("rate 0.25"));
+    let writes =
+        ["job", "run", "--type", "sh", "--payload", "mkdir outputs; echo model >outputs/m", "--output-dir", "rr"];
+    let told = said(&mut client.client(&writes), 0);
+    assert!(
+        told.starts_with("warning: the type sh returns only standard output") && told.contains("ciro run"),
+        "{told}"
+    );
     let submit = ["job", "submit", "--type", "sh", "--payload", "true"];
     let without_token = run(&mut cluster.local(0, &submit));
     run(&mut cluster.local(0, &["worker", "admission", "open"]));

@@ -26,8 +26,6 @@ fn installed_beside(program: &Path) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     #[test]
     fn the_python_package_has_the_version_in_the_name_that_invitations_give() {
         let project: toml::Table = include_str!("../../../sdk/python/pyproject.toml").parse().unwrap();

@@ -6,6 +6,7 @@
 mod generator;
 mod later;
 mod recorded;
+mod variables;
 mod withdrawals;
 
 use std::collections::BTreeSet;

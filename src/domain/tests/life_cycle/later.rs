@@ -37,6 +37,9 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
         entry.commands.iter_mut().for_each(add_runs);
         entry.commands.extend(last_save(state, &mut generator.dice));
     }
+    if state.follows(Rule::AnyVariable) && generator.dice.one_in(150) {
+        entry.commands.extend(super::variables::award_with_variable(&mut generator.dice));
+    }
     entry
 }
 
