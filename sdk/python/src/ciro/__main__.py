@@ -1,24 +1,28 @@
-"""`python -m ciro move ADDRESS…`: what `ciro-coordinator move` does for a login, with only this package."""
+"""`python -m ciro`: the command `ciro`, and `move ADDRESS…`, which moves a login as `ciro-coordinator move` does."""
 
 import asyncio
-import contextlib
 import sys
 
+from ._command.login import store
 from ._errors import ApiError, CiroError
-from ._login import Login, replace_login, stored_login
-from ._members import members_path
-from ._settings import Cluster, node_at, of_login
-from ._transport import Transport
+from ._login import Login, stored_login
 
 _USAGE = "usage: python -m ciro move ADDRESS..., with the addresses that `cluster address` shows the administrator"
-_PATIENCE_SECS = 15
 _WRONG_USAGE, _UNREACHABLE, _REFUSED = 2, 3, 4
 
 
 def main(arguments: list[str]) -> int:
+    if arguments[:1] == ["move"]:
+        return _move_command(arguments[1:])
+    from ._command.main import main as command
+
+    return command(arguments)
+
+
+def _move_command(addresses: list[str]) -> int:
     # Multiaddrs are for workers.
-    urls = [word.rstrip("/") for word in " ".join(arguments[1:]).replace(",", " ").split() if not word.startswith("/")]
-    if arguments[:1] != ["move"] or not urls or not all(url.startswith("https://") for url in urls):
+    urls = [word.rstrip("/") for word in " ".join(addresses).replace(",", " ").split() if not word.startswith("/")]
+    if not urls or not all(url.startswith("https://") for url in urls):
         print(_USAGE, file=sys.stderr)
         return _WRONG_USAGE
     try:
@@ -35,25 +39,7 @@ def main(arguments: list[str]) -> int:
 async def _move(urls: list[str]) -> str:
     if not (old := stored_login()):
         raise CiroError("no_login", "this account has no login", "A new person needs an invitation.")
-    name = await _name_of_caller(Transport(Cluster([node_at(url, old.token) for url in urls]), _PATIENCE_SECS))
-    # The members that the login has learned may be those before a restore.
-    members_path().unlink(missing_ok=True)
-    login = Login(urls, old.token)
-    replace_login(login)
-    with contextlib.suppress(CiroError):
-        await _name_of_caller(Transport(of_login(login, old.token), 0))
-    return name
-
-
-async def _name_of_caller(transport: Transport) -> str:
-    try:
-        caller = await transport.call("GET", "/access/me")
-    finally:
-        await transport.close()
-    # As long as no token is required, a node also answers callers with a wrong one.
-    if not caller["token"]:
-        raise ApiError.of(401, {"code": "token_unknown", "detail": "the cluster does not know this token"})
-    return str(caller["name"])
+    return str((await store(Login(urls, old.token)))["name"])
 
 
 if __name__ == "__main__":

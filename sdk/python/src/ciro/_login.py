@@ -48,7 +48,7 @@ def stored_login() -> Login | None:
     except (FileNotFoundError, PermissionError):
         return None
     except (ValueError, KeyError, TypeError):
-        hint = "`ciro-coordinator login` writes it again."
+        hint = "`ciro login` writes it again."
         raise CiroError("invalid_login", f"{login_path()} is damaged", hint) from None
 
 
@@ -63,7 +63,7 @@ class Invitation:
 
     def request(self) -> bytes:
         """The body of POST /access/login. This account's key lets it use the invitation again, and nobody else."""
-        _refuse_beside_client_code()
+        refuse_beside_client_code()
         path = login_path().with_suffix(".key")
         if not path.exists():
             _create(path, os.urandom(32))
@@ -143,7 +143,7 @@ def _urls(nodes: io.BytesIO) -> list[str]:
     return urls
 
 
-def _refuse_beside_client_code() -> None:
+def refuse_beside_client_code() -> None:
     config = login_path().parents[1] / "ciro/worker.toml"
     if config.is_file() and "runs_client_code = true" in config.read_text(errors="replace").splitlines():
         detail = f"every client could read the token, because of runs_client_code in {config}"

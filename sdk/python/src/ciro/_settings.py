@@ -16,7 +16,7 @@ from ._login import Invitation, Login, has_invitation, invitation_in, stored_log
 from ._members import Members
 from ._urls import peer_id_in, split
 
-_DEFAULT_NODE = "http://127.0.0.1:8080"
+DEFAULT_NODE = "http://127.0.0.1:8080"
 
 
 @dataclass
@@ -31,7 +31,7 @@ class Node:
     def renew_token(self) -> None:
         """Reads the token's file again, which may have a rotated token."""
         if self.token_file and self.token_file.is_file():
-            self.token = _token(self.token_file.read_text(encoding="utf-8-sig"))
+            self.token = checked_token(self.token_file.read_text(encoding="utf-8-sig"))
 
 
 @dataclass
@@ -53,14 +53,14 @@ def find_nodes(named: str | Sequence[str] | None, token: str | None) -> Cluster:
     token, token_file = _given_token(token)
     login = None if urls and token else stored_login()
     if login and not urls:
-        return of_login(login, token or _token(login.token), token_file)
-    nodes = [node_at(url, token, token_file) for url in urls or [_DEFAULT_NODE]]
+        return of_login(login, token or checked_token(login.token), token_file)
+    nodes = [node_at(url, token, token_file) for url in urls or [DEFAULT_NODE]]
     if login:
         own = [*login.urls, *Members(login).urls()]
         addresses, peer_ids = {split(url)[0] for url in own}, {peer_id_in(url) for url in own} - {None}
         for node in nodes:
             if node.url in addresses or peer_id_in(node.name) in peer_ids:
-                node.token = _token(login.token)
+                node.token = checked_token(login.token)
     return Cluster(nodes)
 
 
@@ -77,10 +77,10 @@ def _given_token(token: str | None) -> tuple[str | None, Path | None]:
         token_file = Path(path)
         token = token_file.read_text(encoding="utf-8-sig")
     token = token or os.environ.get("CIRO_TOKEN", "").strip()
-    return _token(token) if token else None, token_file
+    return checked_token(token) if token else None, token_file
 
 
-def _token(text: str) -> str:
+def checked_token(text: str) -> str:
     token = text.strip().removeprefix("Bearer ")
     if not (token.startswith("ciro_t_") and token.isascii() and token.isprintable()):
         raise CiroError("invalid_token", "this is not a token", "A token is one line that begins with ciro_t_.")

@@ -2,7 +2,8 @@
 
 Invariants
 
-* Every request may be repeated: submissions have idempotency keys.
+* Every request may be repeated: submissions have idempotency keys. Only `forward` passes on those of a browser, and
+  has rules of its own.
 * A request ends only by a refusal, or when no node has served it for `patience` seconds. Waiting for room in the
   cluster does not count.
 * No answer is older than a write that was answered before its request.
@@ -35,6 +36,9 @@ log = logging.getLogger("ciro")
 # A connection that broke, or was silent for too long.
 BROKEN = (aiohttp.ClientError, asyncio.TimeoutError)
 
+# Failures before the first byte of a request.
+_NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, VerificationError)
+
 # Refusals that pass by themselves.
 NO_ROOM = frozenset({"backlog_full", "client_backlog_full", "overloaded", "rate_limited"})
 
@@ -47,6 +51,9 @@ _RATE_MIN = 16_000
 
 # A cluster that has never answered is probably named wrongly.
 _FIRST_PATIENCE_SECS = 2
+
+# The time for the answer to a probe, while another node is still to be tried.
+_PROBE_SECS = 5
 
 # For requests that are answered at once. Those that wait have their own connections, so they hold up no other.
 _CONNECTIONS_MAX = 80
@@ -68,6 +75,11 @@ class Transport:
         self._session, self._session_index = "", -1
         self._warnings: set[str] = set()
         self.has_warned_of_unused_time = False
+
+    @property
+    def node_name(self) -> str:
+        """The node that gets the next request."""
+        return self._nodes[self._current].name
 
     async def close(self) -> None:
         self._is_closed = True
@@ -104,6 +116,54 @@ class Transport:
         await self._log_in()
         response: aiohttp.ClientResponse = await self._repeat("GET", path, query, None, headers or {}, None, True)
         return response
+
+    async def forward(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, str],
+        headers: Mapping[str, str],
+        body: aiohttp.StreamReader | None,
+        *,
+        is_probe: bool = False,
+    ) -> aiohttp.ClientResponse:
+        """Returns a node's answer of any status, whose body is still to be read. The caller closes it.
+
+        Each node is tried once, and a write that may have arrived is not repeated. A probe also turns from a node that
+        is slow, or answers with an error of its own.
+        """
+        await self._log_in()
+        untried = len(self._nodes)
+        while True:
+            untried -= 1
+            node = self._nodes[self._current]
+            token = node.token
+            is_strict = is_probe and untried > 0
+            try:
+                sent = self._send(node, method, path, query, body, headers)
+                response = await asyncio.wait_for(sent, _PROBE_SECS if is_strict else None)
+            except (*BROKEN, VerificationError) as broken:
+                self._give_up(node)
+                was_not_sent = isinstance(broken, _NOT_SENT)
+                if untried and (was_not_sent or method == "GET"):
+                    continue
+                if isinstance(broken, aiohttp.ClientConnectorCertificateError | VerificationError):
+                    raise _distrust(node, broken) from None
+                raise Unreachable("unreachable", f"{node.url}: {str(broken) or 'no answer'}") from None
+            if response.status == 401:
+                node.renew_token()
+            if node.token != token and body is None:
+                untried += 1
+            elif is_strict and response.status >= 500:
+                self._give_up(node)
+            else:
+                return response
+            response.close()
+
+    def _give_up(self, node: Node) -> None:
+        if self._members:
+            self._members.has_failed = True
+        self._turn_from(node)
 
     def leave(self, response: aiohttp.ClientResponse) -> None:
         """Turns to another node, because the body of this answer broke."""
@@ -205,7 +265,7 @@ class Transport:
         method: str,
         path: str,
         query: Mapping[str, str | int] | None,
-        body: bytes | None,
+        body: bytes | aiohttp.StreamReader | None,
         headers: Mapping[str, str],
     ) -> aiohttp.ClientResponse:
         self._check_open()
@@ -221,12 +281,13 @@ class Transport:
         if self._session:
             headers["X-Ciro-Session"] = self._session
         # The limit of silence begins only when the body is sent.
-        total = 2 * _SILENCE_SECS + len(body) / _RATE_MIN if body else None
+        size = len(body) if isinstance(body, bytes) else int(headers.get("Content-Length", 0))
+        total = 2 * _SILENCE_SECS + size / _RATE_MIN if size else None
         response = await self._pools[waits].request(
             method,
             node.url + path,
             params=query,
-            data=io.BytesIO(body) if body else None,
+            data=io.BytesIO(body) if body and isinstance(body, bytes) else body or None,
             middlewares=[_send_once] if body else None,
             headers=headers,
             ssl=node.tls,
