@@ -1,6 +1,7 @@
 // Requests to the cluster: the token, the session, and the change to another member when this one is gone.
 
 const TOKEN_KEY = `ciro-token ${new URL(".", location.href).pathname}`;
+const CIRO_UI_PREFIX = "ciro_ui_";
 
 /** Milliseconds without an answer to the status, after which other members are tried. */
 const SILENCE = 3000;
@@ -48,6 +49,14 @@ export function setToken(secret) {
 }
 
 export const hasToken = () => token !== "";
+
+/** Whether `ciro ui` serves the page. Its secret is valid only there, and it turns to other members by itself. */
+export const isBehindCiroUi = () => token.startsWith(CIRO_UI_PREFIX);
+
+// A tab of an earlier `ciro ui` on this port would log out, and so remove the secret of the new one.
+addEventListener("storage", ({ key, newValue }) => {
+  if (key === TOKEN_KEY && newValue?.startsWith(CIRO_UI_PREFIX)) location.reload();
+});
 
 /** The member in use, if it is not the one that served the page. */
 export const otherMember = () => (base === home ? null : new URL(base).host);
@@ -127,7 +136,8 @@ export async function status() {
   try {
     // Without another member there is nothing to gain from giving up early.
     const answer = await get("/status", {}, members.length > 1 ? SILENCE : PATIENCE);
-    members = answer.members.flatMap((member) => (member.api_url ? [`${member.api_url}/`] : []));
+    const others = isBehindCiroUi() ? [] : answer.members;
+    members = others.flatMap((member) => (member.api_url ? [`${member.api_url}/`] : []));
     return answer;
   } catch (error) {
     if (error instanceof Refusal && error.problem.code && error.problem.code !== "cut_off") throw error;

@@ -214,6 +214,10 @@ function sideBar() {
 function loginForm() {
   const logIn = (/** @type {Record<string, string>} */ { token }) =>
     act("login", async () => {
+      // An invitation is not sent, and a browser would use it up.
+      if (token.replace(/\W/g, "").includes("ciro_j_"))
+        throw new api.Refusal({ detail: "This is an invitation. Run `ciro login` with it, and then `ciro ui`." });
+      if (!token.trim()) throw new api.Refusal({ detail: "Run `ciro ui`, or paste a token." });
       api.setToken(token.replace(/[^!-~]/g, ""));
       await api.identify().catch((error) => (api.setToken(""), Promise.reject(error)));
       if (!api.me?.token) throw (api.setToken(""), new api.Refusal({ detail: "the token is not valid" }));
@@ -223,7 +227,7 @@ function loginForm() {
   const refusal = refusalOf("login");
   const command = h("code", {}, "ciro-coordinator --local token create --name me --can operate,submit --expires 12h");
   const inputs = [
-    field("Token", "token", { type: "password", required: true, autofocus: true }),
+    field("Token", "token", { type: "password", autofocus: true }),
     h("button.primary", {}, "Log in"),
     refusal && problem(refusal),
   ];
@@ -233,6 +237,7 @@ function loginForm() {
     heading("Log in to ciro-coordinator"),
     card(
       null,
+      h("p", {}, "Run ", h("code", {}, "ciro ui"), " on your computer. It opens this page with your login."),
       h("form.stack", { onsubmit: submitted(logIn) }, inputs),
       note("To make a token, run this on the machine of a node: ", command),
     ),

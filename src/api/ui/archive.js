@@ -10,6 +10,7 @@ const REQUESTS_MAX = 30;
 const FILES_MAX = 200;
 
 /** @typedef {{name: string, offset: number, size: number}} Entry */
+/** @typedef {{files: Entry[], isComplete: boolean}} Listing */
 /** @typedef {(offset: number, size: number) => Promise<Uint8Array<ArrayBuffer>>} Read */
 
 /** @type {[string, number, string][]} The extension, and the offset and the text of the signature. */
@@ -49,8 +50,10 @@ const sizeOf = (field) =>
  * Reads only the headers, so a large archive costs little.
  * @param {Read} read
  * @param {number} end the size of the archive
+ * @param {(name: string) => string | null} rename null leaves a file out
+ * @returns {Promise<Listing>}
  */
-export async function listFiles(read, end) {
+export async function listFiles(read, end, rename = (name) => name) {
   /** @type {Entry[]} */
   const files = [];
   let [window, start, requests, offset, longName] = [new Uint8Array(), 0, 0, 0, ""];
@@ -58,13 +61,14 @@ export async function listFiles(read, end) {
     if (files.length === FILES_MAX || requests > REQUESTS_MAX) return { files, isComplete: false };
     // A long name of up to 8 blocks follows its header.
     if (Math.min(end, offset + 9 * BLOCK) > start + window.length)
-      [window, start, requests] = [await read(offset, WINDOW), offset, requests + 1];
+      [window, start, requests] = [await read(offset, Math.min(WINDOW, end - offset)), offset, requests + 1];
     const header = window.subarray(offset - start);
     const text = (/** @type {number} */ from, /** @type {number} */ length) =>
       textOf(header.subarray(from, from + length)).split("\0")[0];
     const [size, kind] = [sizeOf(header.subarray(124, 136)), text(156, 1)];
     if (!(size >= 0 && offset + size <= end)) break;
-    if (kind === "0") files.push({ name: longName || text(0, 100), offset: offset + BLOCK, size });
+    const name = kind === "0" && rename(longName || text(0, 100));
+    if (name) files.push({ name, offset: offset + BLOCK, size });
     longName = kind === "L" ? text(BLOCK, 8 * BLOCK) : "";
     offset += BLOCK + Math.ceil(size / BLOCK) * BLOCK;
   }

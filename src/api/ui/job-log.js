@@ -4,6 +4,7 @@ import { Refusal, get, optional, urlOf } from "./api.js";
 import { h } from "./dom.js";
 import { count, fileName, several } from "./format.js";
 import { address, card, download, field, note, tabs } from "./parts.js";
+import { plainText } from "./terminal.js";
 
 /** Bytes from the end of each stream: on a job's page, and on that of its log, which is more than a worker keeps. */
 const END_BYTES = 64 * 1024;
@@ -13,12 +14,9 @@ const MATCHES_MAX = 1000;
 const PAUSE = 50;
 const PATIENCE = 30_000;
 
-/** Escape sequences and control characters, as for `job logs`, and the text before a carriage return, which a terminal would have overwritten. */
-const UNSEEN =
-  // eslint-disable-next-line no-control-regex
-  /^.*\r(?=[^\n])|\x1b(?:\[[ -?]*[^\n\x1b]?|\][^\n\x07\x1b]*\x07?|[ -/]*[^\n\x1b]?)|[^\P{Cc}\n\t\r]|[\u202a-\u202e\u2066-\u2069]/gmu;
+const TITLES = { stderr: "Standard error", stdout: "Standard output", merged: "Output" };
 
-/** @param {"stdout" | "stderr"} name */
+/** @param {keyof typeof TITLES} name */
 const newStream = (name) => ({
   name,
   text: "",
@@ -28,6 +26,8 @@ const newStream = (name) => ({
   isRead: false,
   decoder: new TextDecoder(),
 });
+
+const separateStreams = () => [newStream("stderr"), newStream("stdout")];
 
 /**
  * @param {string} id
@@ -54,6 +54,9 @@ export function jobLog(id, query, draw) {
           PATIENCE,
         ),
       );
+      // The node cannot merge the streams if both have bytes and the worker has dropped some.
+      if (part instanceof Refusal && part.problem.code === "no_log" && stream.name === "merged")
+        return void (streams = separateStreams());
       if (part instanceof Refusal) return void (refusal = part);
       refusal = null;
       const gap =
@@ -78,14 +81,14 @@ export function jobLog(id, query, draw) {
   }
 
   /**
-   * Follows both streams. After an error the next refresh tries again, and the frame tells if the node is gone.
+   * Follows both streams, which are one for a run. After an error the next refresh tries again, and the frame tells if the node is gone.
    * @param {Job} job
    * @param {Api["Attempt"][]} attempts
    */
   function follow(job, attempts) {
     const chosen = Number(query.attempt) || (attempts.at(-1)?.attempt ?? 0);
     if (!chosen || job.kept_by === "history") return;
-    if (chosen !== attempt) [attempt, streams] = [chosen, [newStream("stderr"), newStream("stdout")]];
+    if (chosen !== attempt) [attempt, streams] = [chosen, job.run ? [newStream("merged")] : separateStreams()];
     for (const stream of streams.filter((it) => !reading.has(it) && !it.hasEnded)) {
       reading.add(stream);
       void Promise.allSettled([read(stream)]).then(() => reading.delete(stream) && show());
@@ -132,15 +135,10 @@ export function jobLog(id, query, draw) {
   function view(job, attempts) {
     if (!attempt) return null;
     const texts = streams
-      .filter(({ text }) => text && !(text.includes("\0") && text.includes("\ufffd")))
+      .filter(({ text }) => text && (job.run || !(text.includes("\0") && text.includes("\ufffd"))))
       .map(({ name, text, isCut }) => [
-        h(
-          "h3",
-          { key: name },
-          name === "stderr" ? "Standard error" : "Standard output",
-          isCut && !query.log && ", its end",
-        ),
-        h(query.log ? "pre.log.tall" : "pre.log", { key: name, tabindex: 0 }, matching(text.replace(UNSEEN, ""))),
+        h("h3", { key: name }, TITLES[name], isCut && !query.log && ", its end"),
+        h(query.log ? "pre.log.tall" : "pre.log", { key: name, tabindex: 0 }, matching(plainText(text))),
       ]);
     const choices = attempts
       .slice(-10)

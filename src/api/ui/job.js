@@ -1,7 +1,7 @@
 // One job: its reason first, then its attempts, log, market, files and fields.
 
 import { amount, withAmounts } from "./amounts.js";
-import { can, get, optional, orNull, send, urlOf } from "./api.js";
+import { can, get, isBehindCiroUi, optional, orNull, send, urlOf } from "./api.js";
 import { h } from "./dom.js";
 import {
   between,
@@ -20,7 +20,7 @@ import { checkCard } from "./job-check.js";
 import { jobLog } from "./job-log.js";
 import { loadWorkerNames, market, waiting, workerLink } from "./job-market.js";
 import { jobOutput } from "./job-output.js";
-import { MAY_CHANGE, raisedCalls } from "./jobs.js";
+import { MAY_CHANGE, jobState, raisedCalls } from "./jobs.js";
 import {
   action,
   address,
@@ -37,6 +37,8 @@ import {
   table,
 } from "./parts.js";
 import { causesCard, pipelineCard } from "./pipeline.js";
+import { runCard, runFiles } from "./run.js";
+import { plainText } from "./terminal.js";
 
 /**
  * @param {Context} context
@@ -44,7 +46,8 @@ import { causesCard, pipelineCard } from "./pipeline.js";
  */
 export function jobPage({ id, query, draw }) {
   const log = jobLog(id, query, draw);
-  const output = jobOutput(id, draw);
+  /** @type {ReturnType<typeof jobOutput> | undefined} */
+  let files;
   const page = { title: `Job ${short(id)}`, load };
 
   async function load() {
@@ -56,19 +59,22 @@ export function jobPage({ id, query, draw }) {
     ]);
     await loadWorkerNames(why);
     page.title = job.name ?? page.title;
+    const output = (files ??= job.run ? runFiles(id, draw) : jobOutput(id, draw));
     output.follow(job);
     log.follow(job, why.attempts);
     const title = () => [
-      job.name ? foreign(job.name) : "Job",
+      job.run && h("span.dim", {}, "Run "),
+      job.name ? foreign(job.name) : !job.run && "Job",
       " ",
       h("span.id.dim", {}, short(id)),
       " ",
-      state(job.state),
+      jobState(job),
     ];
     if (query.log)
       return () => [heading(title(), link(`#/jobs/${id}`, "Back to the job")), log.view(job, why.attempts)];
     return () => [
       heading(title(), buttons(job, pipeline?.causes.jobs ?? [])),
+      runCard(job),
       pipeline?.causes.count
         ? causesCard(pipeline.causes)
         : job.state !== "completed" || job.kept_by === "history" || job.check
@@ -84,20 +90,20 @@ export function jobPage({ id, query, draw }) {
         h(
           "div",
           {},
+          job.run && log.view(job, why.attempts),
           output.view(job),
           pipelineCard(id, pipeline),
           timeline(job, why),
-          log.view(job, why.attempts),
+          !job.run && log.view(job, why.attempts),
           market(job, why),
         ),
         h(
           "div",
           {},
-
-          checkpoint(job),
+          !job.run && checkpoint(job),
           checkCard(job),
           card("Details", details(job)),
-          inputs(job),
+          !job.run && inputs(job),
           h("details.card", {}, h("summary", {}, "JSON"), h("pre", { tabindex: 0 }, JSON.stringify(job, null, 2))),
         ),
       ),
@@ -107,11 +113,13 @@ export function jobPage({ id, query, draw }) {
 }
 
 /**
+ * A run is neither retried nor copied: it would begin again, overwrite what it has saved, and be paid twice.
  * @param {Job} job
  * @param {Api["Relative"][]} causes the job would fail again at once, so these are retried, and it follows
  */
-function buttons({ id, state, finished_at, kept_by, check_of }, causes) {
-  const hasSubmission = kept_by === "nodes" && !check_of;
+function buttons({ id, state, finished_at, kept_by, check_of, run }, causes) {
+  const mayRepeat = kept_by === "nodes" && !run;
+  const hasSubmission = mayRepeat && !check_of;
   const failed = causes.filter((cause) => cause.state === "failed");
   const retry = (/** @type {{id: string}} */ job) => send("POST", "/jobs/{id}/retry", { id: job.id });
   return [
@@ -119,7 +127,7 @@ function buttons({ id, state, finished_at, kept_by, check_of }, causes) {
       action("Cancel job", MAY_CHANGE, () => send("DELETE", "/jobs/{id}", { id }), {
         question: `Cancel job ${short(id)}?`,
       }),
-    state === "failed" && kept_by === "nodes" && !causes.length && action("Retry job", MAY_CHANGE, () => retry({ id })),
+    state === "failed" && mayRepeat && !causes.length && action("Retry job", MAY_CHANGE, () => retry({ id })),
     failed.length > 0 &&
       action(`Retry ${several(failed.length, "failed job")} before it`, MAY_CHANGE, () =>
         Promise.all(failed.map(retry)),
@@ -129,7 +137,8 @@ function buttons({ id, state, finished_at, kept_by, check_of }, causes) {
       can("submit") &&
       h("a.button", { href: address("submit", { again: id }) }, "Run again"),
     copyButton(id, "Copy id"),
-    copyButton(`curl -s --oauth2-bearer "$CIRO_TOKEN" ${urlOf("/jobs/{id}", { id })}`, "Copy as curl"),
+    !isBehindCiroUi() &&
+      copyButton(`curl -s --oauth2-bearer "$CIRO_TOKEN" ${urlOf("/jobs/{id}", { id })}`, "Copy as curl"),
   ];
 }
 
@@ -152,7 +161,7 @@ function summary({ error, state, kept_by }, why, { progress, progress_message })
       h("p", {}, h("progress", { value: progress, "aria-label": "Progress" }), " ", foreign(progress_message)),
     shown?.detail && [
       h("h2", {}, `${state === "failed" ? "Error" : "Last error"}: ${words(shown.code)}`),
-      h("pre.whole", {}, shown.detail),
+      h("pre.whole", {}, plainText(shown.detail)),
     ],
     kept_by === "history" && note("Only the history has this job. Its output, log and bids are no longer kept."),
   );

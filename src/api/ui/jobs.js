@@ -20,6 +20,7 @@ import {
   table,
   tabs,
 } from "./parts.js";
+import { plainName, plainText } from "./terminal.js";
 
 const ROWS = 50;
 const ROWS_MAX = 1000;
@@ -58,13 +59,16 @@ const TABS = {
 /** @param {Job} job */
 const hasEnded = (job) => job.finished_at != null;
 
+/** The cluster adds this line after the cause. */
+const NOT_RESUMABLE = /\nthe job is not resumable, .*$/;
+
 /**
  * The code of an error, and the last line of its text, where commands usually name the cause.
  * @param {NonNullable<Job["error"]>} error
  */
 export function errorLine(error) {
   if (error.code === "parent_failed") return reason(error.code);
-  const lines = error.detail.trim().split("\n");
+  const lines = plainText(error.detail).replace(NOT_RESUMABLE, "").trim().split("\n");
   return [
     error.exit_code == null ? words(error.code) : `exit code ${error.exit_code}`,
     lines.length > 1 || error.exit_code == null ? [": ", foreign(withShortIds(lines.at(-1) ?? ""))] : null,
@@ -88,12 +92,27 @@ function why({ error, reason: code, state, raised_calls }) {
   return code ? reason(code) : error && !["completed", "cancelled"].includes(state) && errorLine(error);
 }
 
+/**
+ * A job whose calls have raised has completed for the cluster, but not for its client.
+ * @param {Job} job
+ */
+export const jobState = (job) => state(job.state === "completed" && job.raised_calls ? "raised" : job.state);
+
+/** @param {Job} job */
+const commandAndReason = (job) => [
+  job.run && h("code.clamp", {}, foreign(plainName(job.run.command))),
+  why(job) && h("span.clamp", {}, why(job)),
+];
+
 /** @type {Column<Job>[]} */
 export const JOB_COLUMNS = [
   { name: "Job", cell: (job) => namedLink(job.id, job.name, "jobs") },
-  { name: "Type", cell: (job) => h("span.clip", {}, job.type) },
-  { name: "State", cell: (job) => state(job.state) },
-  { name: "Reason", kind: "text", cell: (job) => why(job) && h("span.clamp", {}, why(job)) },
+  {
+    name: "Type",
+    cell: ({ run, type }) => h("span.clip", {}, run ? ["run of ", foreign(plainName(run.project))] : type),
+  },
+  { name: "State", cell: jobState },
+  { name: "Details", kind: "text", cell: commandAndReason },
   { name: "Client", kind: "extra", cell: (job) => h("span.clip", {}, foreign(job.client ?? job.client_address)) },
   { name: "Worker", kind: "extra", cell: (job) => namedLink(job.worker_id, job.worker_name, "workers") },
   {
@@ -154,6 +173,12 @@ export async function changeAll(change, filter, ids) {
   const post = (params) => send("POST", `/jobs/${change}`, { ...filter, ...params }, ids && { ids });
   const { matched } = await post({ dry_run: "true" });
   if (!matched) throw new Refusal({ detail: `There is no job to ${change}.` });
+  const runs = change === "retry" ? (await post({ dry_run: "true", run: "true" })).matched : 0;
+  if (runs)
+    throw new Refusal({
+      detail: `Nothing was retried, because that includes ${several(runs, "run")}, which would be paid for again.`,
+      hint: "Select only the other jobs. `ciro run --from NAME` continues a run from its files.",
+    });
   const verb = change === "cancel" ? "Cancel" : "Retry";
   if (
     !(await confirmed(

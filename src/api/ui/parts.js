@@ -8,7 +8,7 @@ import { short, words } from "./format.js";
 const STATES = Object.entries({
   "● blue": "running assigned busy leader",
   "✓ good": "completed healthy online connected won valid done delivered settled agreed",
-  "✕ bad": "failed unhealthy dead down banned given_up parked",
+  "✕ bad": "failed raised unhealthy dead down banned given_up parked",
   "▲ warn": "degraded draining silent paused connecting worker_lost lease_expired deadline_passed outvoted",
   "⊘ dim": "cancelled disabled offline revoked expired declined",
 });

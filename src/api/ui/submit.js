@@ -17,6 +17,7 @@ import {
   refusalOf,
   submitted,
 } from "./parts.js";
+import { fromAdvice } from "./run.js";
 import { earlierInput, hex, inputFields, invalid, otherFields, valuesOf } from "./submission.js";
 
 /** @typedef {import("./submission.js").Values} Values */
@@ -236,8 +237,10 @@ export function submitPage({ query, draw }) {
   async function load() {
     types = (await get("/job-types")).job_types;
     if (query.again && !earlier) {
+      const job = await get("/jobs/{id}", { id: query.again });
+      if (job.run) return () => [heading("This form cannot repeat a run"), note(fromAdvice(job))];
       const submission = await get("/jobs/{id}/submission", { id: query.again });
-      earlier = await get("/jobs/{id}", { id: query.again });
+      earlier = job;
       keptInput = earlierInput(earlier, submission);
       [initial, type] = [valuesOf(submission), submission.type];
     }
