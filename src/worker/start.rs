@@ -350,9 +350,9 @@ impl Resources {
         let coordinator_client =
             CoordinatorClient { mesh: mesh.clone(), coordinators: coordinators.clone(), tasks: tasks.clone() };
         let registration = watch::Sender::new(Registration::Unregistered);
-        let (sent_heartbeat, heartbeat) = watch::channel(bytes::Bytes::new());
+        let heartbeats = HeartbeatSender::start(coordinator_client.clone());
         let registrar = Registrar {
-            heartbeat,
+            heartbeat: heartbeats.sent(),
             coordinator_client: coordinator_client.clone(),
             register: register.subscribe(),
             invitation: settings.invitation,
@@ -370,17 +370,15 @@ impl Resources {
         let (done, ended) = mpsc::channel(DONE_MAX);
         let Stores { inputs, output_policy, logs, checkpoints, shared_files, disk } = stores;
         let cleaner = Cleaner { disk: Arc::clone(&disk), client: coordinator_client.clone(), outbox: outbox.clone() };
-        let outputs = output_policy.blobs.clone();
-        let output_server = OutputServer::new(outputs.clone(), checkpoints.clone(), logs.clone());
+        let output_server = OutputServer::new(output_policy.blobs.clone(), checkpoints.clone(), logs.clone());
         let executor = Executor::new(settings.job_type_configs.clone(), workspace)
             .with_output_policy(output_policy.clone())
             .with_warm_limits(settings.warm_limits());
         executor.watch_readiness(tasks, &gpus);
-        let stop = CancellationToken::new();
         let attempt_runner = Arc::new(AttemptRunner {
             slots,
             executor,
-            stored_files: StoredFiles::new(Arc::clone(&inputs), outputs, coordinator_client.clone()),
+            stored_files: StoredFiles::new(inputs.clone(), output_policy.blobs.clone(), coordinator_client.clone()),
             inputs,
             shared_files,
             checkpoints: Checkpoints::new(checkpoints, coordinator_client.clone(), settings.owner.save_grace_max),
@@ -389,7 +387,7 @@ impl Resources {
             outbox,
             identity,
             done,
-            stop,
+            stop: CancellationToken::new(),
         });
         // Simulated workers share one disk, and have no owner to answer.
         if !is_simulated {
@@ -399,7 +397,7 @@ impl Resources {
         let registered = registration.subscribe();
         let parts = Parts {
             monitor: self.monitor,
-            heartbeats: HeartbeatSender::start(coordinator_client.clone(), sent_heartbeat),
+            heartbeats,
             running_attempts,
             attempt_runner,
             coordinators,

@@ -26,10 +26,14 @@ pub(crate) struct HeartbeatSender {
 }
 
 impl HeartbeatSender {
-    pub fn start(client: CoordinatorClient, sent: watch::Sender<Bytes>) -> Self {
+    pub fn start(client: CoordinatorClient) -> Self {
         let (latest, changes) = watch::channel((Bytes::new(), false));
         client.tasks.spawn_until_stopped("heartbeats", send_directly(client.clone(), changes));
-        Self { client, latest, sent }
+        Self { client, latest, sent: watch::Sender::default() }
+    }
+
+    pub fn sent(&self) -> watch::Receiver<Bytes> {
+        self.sent.subscribe()
     }
 
     pub fn send(&self, heartbeat: &Heartbeat) {
