@@ -117,6 +117,11 @@ impl Job {
         Some(if is_all_by_time { self.line(run, None, result.duration_ms) } else { self.result_line(run) }.amount)
     }
 
+    /// What a job with checkpoints owes for the attempts that have ended.
+    pub fn owed_for_ended_attempts(&self) -> Price {
+        self.saved_lines().filter(|line| self.run(line.run.attempt).is_none()).map(|line| line.amount).sum()
+    }
+
     /// The lines of a job with checkpoints so far. Only the job's own copy of a run has the evidence of its award.
     pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
         let mut left = self.spec.max_price.unwrap_or(Price(u128::MAX));

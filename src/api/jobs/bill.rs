@@ -31,6 +31,10 @@ impl ShareBody {
     }
 }
 
+pub fn owed_earlier(job: &Job) -> Option<Price> {
+    Some(job.owed_for_ended_attempts()).filter(|owed| owed.0 > 0 && !job.state.is_final())
+}
+
 /// The most that a run could have cost: its bid, which is the price of the whole timeout.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Exposure)]

@@ -99,6 +99,10 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     shares: Option<Vec<ShareBody>>,
+    /// Only while a job with checkpoints has not ended, and if it owes something for earlier attempts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    earlier_attempts_owed: Option<String>,
     /// Whether the job pays for the time used, also if it is cancelled or fails by itself.
     metered: bool,
     /// Whether its client's balance pays for the job.
@@ -320,6 +324,7 @@ impl JobBody {
             owed: job.total_owed().map(|owed| owed.to_string()),
             hourly_part: bill::hourly_part(job).map(|part| part.to_string()),
             shares: ShareBody::all(job),
+            earlier_attempts_owed: bill::owed_earlier(job).map(|owed| owed.to_string()),
             paid_for_ms: bill::paid_for_ms(state, job),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
             lease_until: job.runs_in_force().map(|run| run.award.lease_until).min().map(json_format::time),

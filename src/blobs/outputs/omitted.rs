@@ -19,6 +19,9 @@ const SENT: &str = ".ciro-sent";
 /// The files that a longer list names beyond this many bytes are saved.
 const SENT_BYTES_MAX: u64 = 32 << 20;
 
+/// Where the programs of a run keep what they download, also if a variable names another place.
+const CACHE: &str = "home/.cache";
+
 const PRIVATE: [&str; 16] = [
     ".git",
     ".env",
@@ -67,7 +70,7 @@ impl<'a> Filter<'a> {
     /// Whether an entry of the open `directory` is omitted. `above` is the path of that below the root.
     pub fn omits(&self, directory: &File, above: &Path, entry: &DirEntry) -> bool {
         let name = entry.file_name();
-        if self.omitted.is_run && (is_private(&name) || (name == SENT && above.as_os_str().is_empty())) {
+        if self.omitted.is_run && (is_private(&name) || is_unsaved_path(&above.join(&name))) {
             return true;
         }
         match entry.file_type() {
@@ -88,7 +91,7 @@ impl<'a> Filter<'a> {
 
     /// Whether a path below the root must not be saved through a link either.
     pub fn hides(&self, name: &Path) -> bool {
-        self.omitted.is_run && (name.iter().any(is_private) || name == Path::new(SENT))
+        self.omitted.is_run && (name.iter().any(is_private) || is_unsaved_path(name))
     }
 
     pub fn is_unchanged(&self, name: &Path, about: impl FnOnce() -> io::Result<std::fs::Metadata>) -> bool {
@@ -98,6 +101,10 @@ impl<'a> Filter<'a> {
             about.is_file() && (about.len(), modified_ns) == *sent
         })
     }
+}
+
+fn is_unsaved_path(name: &Path) -> bool {
+    name == Path::new(SENT) || name.starts_with(CACHE)
 }
 
 fn is_private(name: &OsStr) -> bool {

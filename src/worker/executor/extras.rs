@@ -255,7 +255,8 @@ pub(super) async fn pack(
             _ if error.is_of_the_disk() => no_room(&error),
             _ => Failure::permanent("no_output", error.to_string()),
         })?;
-        if left_out > 0 {
+        // The client of a run looks at its last checkpoint first.
+        if left_out > 0 && !omitted.is_run {
             log.append(
                 Stream::Stderr,
                 format!("ciro-worker: the result lacks {left_out} of the outputs: see {NOTICE} in it\n").as_bytes(),
