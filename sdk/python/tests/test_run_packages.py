@@ -208,13 +208,23 @@ def test_a_compiled_package_without_a_wheel_is_refused_or_told(caplog):
     project({"train.py": "import fast"})
     with pytest.raises(CiroError, match=r"(?s)fast\.so.*pip wheel.*--image IMAGE --no-packages"):
         prepare()
-    project({"train.py": "KERNEL = 'fast.attention'"})
+    project({"train.py": "try:\n    import fast\nexcept ImportError:\n    pass"})
     assert prepare().files == [] and "workers do not get fast" in caplog.text
 
     release("trainer", "1", is_here=False)
     release("trainer", "2", needs=["fast"], is_here=False)
     project({"train.py": "", "requirements.txt": "trainer"})
     assert releases(prepare()) == "trainer-1" and "so workers get trainer 1 (not 2)" in caplog.text
+
+
+def test_an_index_that_fails_replaces_no_file(server, monkeypatch):  # noqa: F811
+    release("alpha")
+    project({"train.py": "import alpha", "requirements.txt": "alpha"})
+    with monkeypatch.context() as patched, pytest.raises(CiroError, match="try again"):
+        patched.setenv("UV_HTTP_RETRIES", "0")
+        patched.setattr(server.RequestHandlerClass.func, "do_GET", lambda handler: handler.send_error(503))
+        prepare()
+    assert prepare().origin == "requirements.txt"
 
 
 def test_a_package_from_git_is_built(tmp_path):
@@ -288,12 +298,13 @@ def test_torch_stays_the_same_upload_when_another_package_is_added():
     }
     release("torch", "2.9.0", files, needs=["alpha"], entry_points="[console_scripts]\ntorchrun = torch:run")
     release("alpha")
-    release("board")
+    release("tensorboard")
+    release("datasets")
     project({"train.py": "import torch", "requirements.txt": "torch"})
     first = prepare()
-    project({"train.py": "import torch.utils.board"})
+    project({"train.py": "from torch.utils import datasets, tensorboard"})
     second = prepare()
-    assert releases(second) == "alpha-1 board-1 torch-2.9.0" and first.files[1] == second.files[1]
+    assert releases(second) == "alpha-1 tensorboard-1 torch-2.9.0" and first.files[1] == second.files[1]
     assert second.is_compiled and second.torch == {"version": "2.9.0", "cuda": ""}
     assert output_with(second, "torchrun") == "ran"
     with pytest.raises(CiroError, match=r"(?s)the run reserves a GPU.*-r FILE"):

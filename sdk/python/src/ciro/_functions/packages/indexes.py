@@ -30,10 +30,21 @@ _UV_VARIABLES = (
 )
 _UV_KEYS = re.compile(r"^\s*(\[\[(tool\.uv\.)?index\]\]|(no-|extra-)?index(-url)?\s*=|find-links\s*=)", re.MULTILINE)
 _PIP_KEYS = ("index-url", "extra-index-url", "find-links", "no-index", "trusted-host", "cert")
+_NOT_REACHED = re.compile("error sending request|Request failed after|HTTP status server error|lack of valid auth")
+_SUMMARY_MAX = 300
 
 
 class UvFailed(Exception):
     """Has uv's message."""
+
+    def is_of_the_network(self) -> bool:
+        """Then another try may succeed, so nothing may be concluded from it."""
+        return bool(_NOT_REACHED.search(" ".join(str(self).split())))
+
+    def summary(self) -> str:
+        """One line."""
+        text = " ".join(re.sub(r"[^\x20-\x7e]", " ", str(self)).split())
+        return text if len(text) <= _SUMMARY_MAX else f"{text[:_SUMMARY_MAX]}…"
 
 
 class Uv:

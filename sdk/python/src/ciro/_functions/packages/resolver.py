@@ -148,7 +148,7 @@ class Resolver:
                 built = {name: builder.provide(name, versions.get(name), urls.get(name)) for name in lacking}
             except UvFailed as error:
                 failed = _NOT_BUILT.search(str(error))
-                if not failed or failed[1] in compiled:
+                if not failed or failed[1] in compiled or error.is_of_the_network():
                     raise UvFailed("\n".join(dict.fromkeys([*compiled.values(), str(error)]))) from None
                 compiled[failed[1]] = str(error)
                 continue

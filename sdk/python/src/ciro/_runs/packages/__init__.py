@@ -19,9 +19,9 @@ from ..._transport import log
 from . import declared, imports, remembered, site_packages
 from .declared import FileRequirements, Own
 from .installation import CLIENT, Installation, name_in
-from .selection import Selection, Selector, Target, is_of_the_network, refusal
+from .selection import Selection, Selector, Target, refusal
 
-_FORMAT = 1
+_FORMAT = 2
 _NAMED_MAX = 4
 _INSTALLED = "the versions that are installed here, because"
 
@@ -78,7 +78,7 @@ def for_run(
     named = [found] if found else [cwd / it for it in requirements]
     if has_image and not named:
         return RunPackages([], None, paths, "those of the image", 0, False)
-    used = imports.Used(set(), set(), set())
+    used = imports.Used(set(), set(), set(), set())
     if not has_image:
         used = imports.used_by(command, root, cwd.relative_to(root).as_posix(), files, paths, here)
     shown = ", ".join(_shown(it, root, cwd) for it in named)
@@ -140,7 +140,7 @@ def _is_current(plan: _Plan, here: Installation) -> bool:
 
 
 def _make_plan(request: _Request, here: Installation, selector: Selector, sources: object) -> _Plan:
-    if request.wanted or request.used.certain or request.used.possible:
+    if request.wanted or request.used.possible:
         log.warning("choosing the versions of the packages")
     selection, origin = _select(request, here, selector)
     copied = [name for name in selection.copied if here.packages[name].paths]
@@ -161,10 +161,10 @@ def _select(request: _Request, here: Installation, selector: Selector) -> tuple[
         try:
             selection = selector.with_used(selector.of_file(request.wanted), request.used)
         except UvFailed as error:
-            if not request.may_replace or is_of_the_network(error):
+            if not request.may_replace or error.is_of_the_network():
                 raise
             why = f"{request.shown} cannot be installed"
-            notes = [f"{request.shown} is not used, and `-r {request.shown}` shows all reasons: {_summary(error)}"]
+            notes = [f"{request.shown} is not used, and `-r {request.shown}` shows all reasons: {error.summary()}"]
         else:
             added = f", and {_some(selection.added)} that the code uses" if selection.added else ""
             return selection, request.shown + added
@@ -178,7 +178,7 @@ def _outdated(request: _Request, here: Installation) -> str:
     """The code runs here with a later major version than the file pins, so its owner does not follow the file."""
     for line in request.wanted.lines:
         pinned, name = re.match(r"[\w.-]+\s*==\s*((\d+)[\w.+]*)\s*$", line), name_in(line)
-        if pinned and name in request.used.certain:
+        if pinned and name in request.used.imported:
             version = here.packages[name].version
             if int(re.split(r"\D", version)[0] or 0) > int(pinned[2]):
                 return f"{request.shown} pins {name} {pinned[1]}, and this machine has {version}"
@@ -189,13 +189,8 @@ def _with_companions(request: _Request, here: Installation) -> imports.Used:
     """Without a file, nothing else says which plugins and optional packages the project needs."""
     used = request.used
     required = {name_in(line) for name in request.own if name in here.packages for line in here.packages[name].requires}
-    more = here.companions(used.certain) | (required & here.packages.keys())
+    more = here.companions(used.imported) | (required & here.packages.keys())
     return used._replace(possible=used.possible | more - {CLIENT})
-
-
-def _summary(error: UvFailed) -> str:
-    text = " ".join(re.sub(r"[^\x20-\x7e]", " ", str(error)).split())
-    return text if len(text) <= 300 else f"{text[:300]}…"
 
 
 def _some(names: list[str]) -> str:

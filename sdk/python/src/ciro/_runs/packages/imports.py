@@ -7,7 +7,7 @@ upload, but a package too few costs the run.
 import posixpath
 import re
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,12 +20,16 @@ _TEST_RUNNERS = ("pytest", "py.test", "unittest")
 _FILE_NAME = re.compile(r".*\.(py|sh|txt|lock|toml|ya?ml|json|log|csv|md|cfg|ini|pt|pth|pkl|png|com|org|io|ai)")
 # What a package uses without requiring it.
 _UNDECLARED = {"torch": ["numpy", "setuptools"]}
+# Other libraries have adapters for these, such as torch.utils.tensorboard and WandbLogger.
+_ADAPTED = re.compile("tensorboard|wandb|mlflow|onnx")
 
 
 class Used(NamedTuple):
-    # The packages that the command names or that its code imports.
+    # The packages that the command names, or that its code imports under no condition.
     certain: set[str]
-    # Those that it may load by name.
+    # Also those that it imports under a condition.
+    imported: set[str]
+    # Also those that it may load by name.
     possible: set[str]
     # The modules that it cannot start without, and that are not installed.
     missing: set[str]
@@ -48,12 +52,13 @@ class _Search:
         self._reader, self._start, self._files, self._here = reader, start, files, here
         # The directories whose modules win over installed ones.
         self._path = list(paths)
-        self._used = Used(set(), set(), set())
+        # The directories of the scripts that run. Their modules win for the files below them.
+        self._script_homes = set[str]()
+        self._packages = set[str]()
         self._seen, self._left = set[str](), list[str]()
+        # What the files that were read mention, each with its directory.
+        self._found = list[tuple[mentions.Mentions, str]]()
         self._followed = set[tuple[str, str]]()
-        self._loads_by_name = False
-        # Whether the files that are read now are certain to run.
-        self._is_certain = True
         # The files by their names, and the directories that have a module or a directory of each name.
         self._named, self._homes = dict[str, list[str]](), dict[str, set[str]]()
         for file in sorted(files):
@@ -71,104 +76,118 @@ class _Search:
         named = mentions.in_shell(line)
         if "-m" in command or "-c" in command:
             self._path.append(self._start)
-        programs = [_join(self._start, it) for it in command[:1]]
-        self._add_files([it for it in programs if it in self._files])
-        self._follow(named, self._start)
+        self._add_files([_join(self._start, it) for it in command[:1]])
         if "make" in named.words:
             self._add_files([it for name in ("Makefile", "makefile") for it in self._find_files(name, self._start)])
-        self._read_left()
-        runs_tests = any(word in _TEST_RUNNERS for word in named.words)
+        missing = self._follow_certain(named)
+        certain = set(self._packages)
+        self._follow_all(lambda found: [*found.required, *found.optional])
+        imported = set(self._packages)
         is_known = "-c" in command or any(it.endswith(".py") for it in self._seen)
-        self._guess(runs_tests or not is_known)
-        self._used.possible.discard(CLIENT)
-        return self._used
+        self._guess(not is_known or any(word in _TEST_RUNNERS for word in named.words))
+        undeclared = {it for name in self._packages for it in _UNDECLARED.get(name, []) if it in self._here.packages}
+        return Used(certain, imported, (self._packages | undeclared) - {CLIENT} | imported, missing)
+
+    def _follow_certain(self, command: mentions.Mentions) -> set[str]:
+        """Follows the commands, and the imports without a condition. Returns the modules that are missing."""
+        self._found.append((command, self._start))
+        self._follow(command.required, command.words, self._start)
+        required = set[str]()
+        while self._left:
+            file = self._left.pop()
+            found, directory = self._read(file)
+            is_python = file.endswith(".py")
+            self._follow(found.required, [] if is_python else found.words, directory)
+            required.update(it.partition(".")[0] for it in found.required if is_python)
+        return required.difference([""], sys.stdlib_module_names, self._homes, self._here.top_modules)
+
+    def _follow_all(self, modules_in: Callable[[mentions.Mentions], list[str]]) -> None:
+        """Goes through the files that were read, and through those that they lead to."""
+        left = list(self._found)
+        while left or self._left:
+            found, directory = left.pop() if left else self._read(self._left.pop())
+            self._follow(modules_in(found), found.words, directory)
 
     def _guess(self, takes_all: bool) -> None:
-        self._is_certain = False
         # A module may load its siblings, also if the command starts elsewhere.
-        tops = {file.partition("/")[0] for file in self._seen if f"{file.partition('/')[0]}/__init__.py" in self._seen}
+        tops = {file.partition("/")[0] for file in self._seen}
+        tops = {top for top in tops if f"{top}/__init__.py" in self._files}
         below = ("",) if self._start == "." else tuple(f"{it}/" for it in [self._start, "conf", "configs", *tops])
         near = sorted(file for file in self._files if file.startswith(below) and "/." not in f"/{file}")
         self._add_files([it for it in near if it.endswith(mentions.CONFIGURATIONS) and it != "pyproject.toml"])
-        self._read_left()
-        if takes_all or self._loads_by_name:
+        self._follow_all(_all_modules_in)
+        if takes_all or any(found.loads_by_name for found, _ in self._found):
             self._add_files([it for it in near if it.endswith(".py") and (takes_all or not _is_for_developers(it))])
-            self._read_left()
+            self._follow_all(_all_modules_in)
 
     def _add_files(self, files: list[str]) -> None:
-        self._left += [file for file in files if file not in self._seen]
-        self._seen.update(files)
+        for file in files:
+            if file in self._files and file not in self._seen:
+                self._seen.add(file)
+                self._left.append(file)
 
-    def _read_left(self) -> None:
-        while self._left:
-            file = self._left.pop()
-            self._follow(self._reader.read(file), posixpath.dirname(file) or ".")
+    def _read(self, file: str) -> tuple[mentions.Mentions, str]:
+        self._found.append((self._reader.read(file), posixpath.dirname(file) or "."))
+        return self._found[-1]
 
-    def _follow(self, found: mentions.Mentions, directory: str) -> None:
-        self._loads_by_name |= found.loads_by_name
-        for word in found.words:
+    def _follow(self, modules: list[str], words: list[str], directory: str) -> None:
+        for word in words:
             self._follow_word(word, directory)
-        for module in found.imports:
-            self._follow_import(module, directory, self._is_certain)
-        for name in found.names:
-            if not _FILE_NAME.fullmatch(name):
-                self._follow_import(name, directory, False)
-        if self._is_certain:
-            known = (sys.stdlib_module_names, self._homes, self._here.top_modules)
-            self._used.missing.update(it for it in found.required if not any(it in names for names in known))
+        for module in modules:
+            if (module, directory) not in self._followed:
+                self._followed.add((module, directory))
+                self._follow_import(module, directory)
 
     def _follow_word(self, word: str, directory: str) -> None:
         if word.endswith(_SCRIPTS):
             scripts = self._find_files(word, directory)
             self._add_files(scripts)
-            if self._is_certain:
-                self._path += [posixpath.dirname(it) or "." for it in scripts if it.endswith(".py")]
+            homes = [posixpath.dirname(it) or "." for it in scripts if it.endswith(".py")]
+            self._script_homes.update(homes if len(homes) == 1 else [])
         elif (name := self._here.programs.get(word)) and name != CLIENT:
-            self._add_packages([name], self._is_certain)
-            self._follow_import(self._here.packages[name].programs[word], directory, self._is_certain)
+            self._packages.add(name)
+            self._follow_import(self._here.packages[name].programs[word], directory)
 
     def _find_files(self, word: str, directory: str) -> list[str]:
         """A script may change its directory, or put a variable before a path."""
         exact = [it for it in (_join(self._start, word), _join(directory, word)) if it in self._files]
         return exact[:1] or self._named.get(posixpath.basename(word), [])
 
-    def _follow_import(self, module: str, directory: str, is_certain: bool) -> None:
-        top = module.partition(".")[0]
-        if top in sys.stdlib_module_names or (not is_certain and (module, directory) in self._followed):
-            return
-        self._followed.add((module, directory))
+    def _follow_import(self, module: str, directory: str) -> None:
         if module.startswith("."):
             name = module.lstrip(".")
-            self._add_module(_join(directory, "../" * (len(module) - len(name) - 1)), "__init__", name)
+            package = _join(directory, "../" * (len(module) - len(name) - 1))
+            self._add_module(package, "__init__")
+            self._add_module(package, name)
             return
+        top = module.partition(".")[0]
         homes = self._homes.get(top, set())
+        path = [it for it in self._script_homes if it == "." or f"{directory}/".startswith(f"{it}/")] if homes else []
         # A directory without `__init__.py`, such as `wandb` or `datasets`, loses against an installed package.
-        own = [it for it in self._path if it in homes and self._is_regular(_join(it, top))] if homes else []
+        own = [it for it in [*path, *self._path] if it in homes and self._is_regular(_join(it, top))]
+        if not own and top in sys.stdlib_module_names:
+            return
         providers = [] if own else self._here.providers(module)
-        self._add_packages(providers, is_certain)
-        if providers:
-            # As torch.utils.tensorboard needs tensorboard.
-            inner = [it for part in module.split(".")[1:] for it in self._here.providers(part) if it == part]
-            self._add_packages(inner, False)
+        self._packages.update(providers)
+        for adapted in _ADAPTED.findall(module.lower()) if providers else []:
+            self._packages.update(self._here.providers(adapted))
         # The code may extend `sys.path`.
-        near = [it for it in (directory, self._start, ".", *self._path) if it in homes]
+        near = [it for it in (directory, self._start, ".", *self._script_homes, *self._path) if it in homes]
         for home in own or near or ([] if providers else sorted(homes)):
             self._add_module(home, module)
 
     def _is_regular(self, module: str) -> bool:
         return f"{module}.py" in self._files or f"{module}/__init__.py" in self._files
 
-    def _add_module(self, home: str, *modules: str) -> None:
-        for module in modules:
-            path = "" if home == "." else f"{home}/"
-            for part in module.split("."):
-                self._add_files([it for it in (f"{path}{part}.py", f"{path}{part}/__init__.py") if it in self._files])
-                path += f"{part}/"
+    def _add_module(self, home: str, module: str) -> None:
+        path = "" if home == "." else f"{home}/"
+        for part in module.split("."):
+            self._add_files([f"{path}{part}.py", f"{path}{part}/__init__.py"])
+            path += f"{part}/"
 
-    def _add_packages(self, names: list[str], is_certain: bool) -> None:
-        for name in names:
-            (self._used.certain if is_certain else self._used.possible).add(name)
-            self._used.possible.update(it for it in _UNDECLARED.get(name, []) if it in self._here.packages)
+
+def _all_modules_in(found: mentions.Mentions) -> list[str]:
+    return [*found.required, *found.optional, *(it for it in found.names if not _FILE_NAME.fullmatch(it))]
 
 
 def _join(directory: str, path: str) -> str:

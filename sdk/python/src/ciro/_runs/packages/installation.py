@@ -21,6 +21,8 @@ CLIENT = "ciro-client"
 _FORMAT = 1
 # Extras that a program does not need when it runs.
 _UNUSED_EXTRA = re.compile(r"dev|test|doc|lint|typ|check|quality|bench|example|build|release|all|full|complete|^ci$")
+# A library may work with each of these large ones, but a program takes only one.
+_FRAMEWORKS = {"torch", "tensorflow", "jax", "jaxlib", "flax"}
 _NO_MODULES = ("setup", "conftest", "test", "tests", "docs", "examples")
 
 
@@ -78,6 +80,8 @@ class Installation:
         """What these packages load if it is installed: their plugins, and their extras, as pandas loads pyarrow."""
         found = {optional for name in names for optional in self.packages[name].optional}
         found -= self.with_dependencies([CLIENT])
+        if names & _FRAMEWORKS:
+            found -= _FRAMEWORKS
         hosts = {module for name in names for module in self.packages[name].modules}
         for name, package in self.packages.items():
             # As in pytest11, mlflow.app, and hydra_plugins.hydra_colorlog.

@@ -14,7 +14,7 @@ from ..._functions.packages import cache
 from . import remembered
 
 CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
-_FORMAT = 1
+_FORMAT = 3
 # A larger file is data, unless it is Python.
 _BYTES_MAX = 256 << 10
 # Some file systems have coarse times, so a file that is younger may change again unnoticed.
@@ -26,20 +26,19 @@ _COMMENT_OR_STRING = re.compile(
     re.DOTALL,
 )
 _IMPORT = re.compile(r"(?m)(^|[;:])([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+)?import\b[ \t]*(\([^)]*\)|[^\n;]*)")
-_LOADS_BY_NAME = re.compile(
-    r"\b(import_module|__import__|spec_from_file_location|run_path|run_module)\b|(?<!\.)\bexec\("
-)
+_LOADS_BY_NAME = re.compile(r"\b(import_module|__import__|spec_from_file_location|run_path|run_module)\b")
 _NAMED_IMPORT = re.compile(r"""\b(?:import_module|__import__|importorskip)\(\s*['"]([\w.]+)['"]""")
 _STARTS_PROGRAMS = re.compile(r"\b(subprocess|os\.system)\b")
 _DOTTED = re.compile(r"(?<![\w./-])[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+(?![\w/-])")
+_MODULE_OPTION = re.compile(r"""\s(?:-m|--module)\s+['"]?([A-Za-z_][\w.]*)""")
 _WORD = re.compile(r"[\w./+-]+")
 
 
 class Mentions(NamedTuple):
-    # A relative one starts with dots. `from a import b` gives a.b.
-    imports: list[str]
-    # The modules that it imports at its top level, under no condition.
+    # What it imports under no condition. A relative name starts with dots, and `from a import b` gives a.b.
     required: list[str]
+    # What it imports in a function, a `try` or an `if`.
+    optional: list[str]
     # Dotted names in strings, such as torch.optim.Adam.
     names: list[str]
     # What may be a program, a file or a module of a command.
@@ -78,27 +77,27 @@ class Reader:
 def in_python(text: str) -> Mentions:
     strings = [it.strip("'\"") for it in _COMMENT_OR_STRING.findall(text) if it[0] != "#" and "\n" not in it]
     code = _COMMENT_OR_STRING.sub("''", text).replace("\\\n", " ")
-    imports, required = set(_NAMED_IMPORT.findall(text)), set[str]()
+    optional, required = set(_NAMED_IMPORT.findall(text)), set[str]()
     for before, indent, module, listed in _IMPORT.findall(code):
         names = re.findall(r"(?:^|[(,])\s*([\w.]+|\*)", listed)
         prefix = module if not module or module.endswith(".") else f"{module}."
-        imports.update(prefix + name for name in names)
-        if not before and not indent and not module.startswith("."):
-            required.update((module or name).partition(".")[0] for name in names)
+        (optional if before or indent else required).update(prefix + name for name in names)
     dotted = {it.partition(":")[0] for it in strings if _DOTTED.fullmatch(it.partition(":")[0])}
     commands = strings if _STARTS_PROGRAMS.search(code) else []
     words = {word for it in commands for word in _WORD.findall(it)[:1]}
     words.update(word for it in strings if ".py" in it or ".sh" in it for word in _WORD.findall(it) if "." in word)
-    return Mentions(sorted(imports), sorted(required), sorted(dotted), sorted(words), bool(_LOADS_BY_NAME.search(code)))
+    return Mentions(
+        sorted(required), sorted(optional), sorted(dotted), sorted(words), bool(_LOADS_BY_NAME.search(code))
+    )
 
 
 def in_shell(text: str) -> Mentions:
     """A script may have Python in it, after `-c` or as a here-document."""
     text = re.sub(r"(?m)(^|\s)#.*", "", text).replace("\\\n", " ")
     inline = in_python(re.sub("['\"]", "\n", text))
-    modules = [f"{it}.__main__" for it in re.findall(r"""\s(?:-m|--module)\s+['"]?([A-Za-z_][\w.]*)""", text)]
+    modules = [f"{it}.__main__" for it in _MODULE_OPTION.findall(text)]
     words = sorted(set(_WORD.findall(text)))
-    return Mentions([*inline.imports, *modules], [], sorted(set(_DOTTED.findall(text))), words, False)
+    return Mentions(modules, [*inline.required, *inline.optional], sorted(set(_DOTTED.findall(text))), words, False)
 
 
 def _in_file(file: str, text: str) -> Mentions:

@@ -17,7 +17,6 @@ from .imports import Used
 from .installation import Installation, name_in
 
 _NOT_IN_INDEX = re.compile(r"([\w.-]+)\s+was\s+not\s+found\s+in\s+the")
-_NO_NETWORK = re.compile(r"error sending request|Request failed after|HTTP status server error")
 
 
 class Target(NamedTuple):
@@ -69,7 +68,8 @@ class Selector:
                 if not culprits:
                     raise
                 possible -= culprits
-                notes.append(f"workers do not get {', '.join(sorted(culprits))}, which cannot be installed for them")
+                names = ", ".join(sorted(culprits))
+                notes.append(f"workers do not get {names}, which the code may load: {error.summary()}")
                 continue
             selection.choice.notes.extend(notes)
             return selection
@@ -86,7 +86,7 @@ class Selector:
         return bool(self._here.packages[name].url)
 
     def _culprits(self, error: UvFailed, certain: set[str], possible: set[str]) -> set[str]:
-        if is_of_the_network(error):
+        if error.is_of_the_network():
             return set()
         named = set(re.findall(r"\w[\w.-]*", str(error))) - self._here.with_dependencies(certain)
         return {name for name in possible if named & self._here.with_dependencies([name])}
@@ -126,13 +126,9 @@ class Selector:
             raise UvFailed(f"{name} comes from {origin} without a wheel, and has the compiled file {file}")
 
 
-def is_of_the_network(error: Exception) -> bool:
-    return bool(_NO_NETWORK.search(" ".join(str(error).split())))
-
-
 def refusal(error: UvFailed, platform: str) -> CiroError:
     detail = f"the packages cannot be installed for Python {bundle.VERSION} on Linux {platform}:\n{error}"
-    if is_of_the_network(error):
+    if error.is_of_the_network():
         return CiroError("packages", detail, "Check that this machine reaches the package index, and try again.")
     hint = bundle.advice_on(str(error), "--image IMAGE --no-packages")
     return CiroError("packages", detail, f"{hint} -r FILE names another file of requirements.")
