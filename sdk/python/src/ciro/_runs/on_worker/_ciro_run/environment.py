@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 
 from .plan import HOME, PROJECT, SECRETS, SITE, Plan, Python
@@ -30,7 +31,17 @@ def prepare(plan: Plan, files: str, outputs: str) -> dict[str, str]:
         _make_venv(plan["python"], venv, site, os.path.join(outputs, PROJECT))
         variables["VIRTUAL_ENV"] = venv
         variables["PATH"] = f"{venv}/bin:{site}/bin:{variables.get('PATH', os.defpath)}"
+    elif not shutil.which("python"):
+        variables["PATH"] = f"{variables.get('PATH', os.defpath)}:{_with_name_python(scratch)}"
     return {**variables, **plan["env"], **secrets}
+
+
+def _with_name_python(scratch: str) -> str:
+    """A directory with that program, for an image that has only `python3`."""
+    directory = os.path.join(scratch, ".ciro-bin")
+    os.mkdir(directory)
+    os.symlink(sys.executable, os.path.join(directory, "python"))
+    return directory
 
 
 def _directories(scratch: str, outputs: str) -> dict[str, str]:
