@@ -30,7 +30,7 @@ use_programs() {
 check() {
   local example
   local -a examples=("$ROOT"/examples/*/{client,submit,sweep}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
-  local -a benchmarks=({calls,calls_client,distance,links,machines,turns}.py)
+  local -a benchmarks=({calls,calls_client,distance,links,machines,second_run,turns}.py)
   cd "$SDK"
   ruff check --no-cache . "${examples[@]}"
   ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"
@@ -38,6 +38,7 @@ check() {
   MYPYPATH=src "${mypy[@]}" --ignore-missing-imports --allow-untyped-calls "$ROOT/examples/project/main.py"
   "${mypy[@]}" src --exclude on_worker
   (cd src/ciro/_functions/on_worker && "${mypy[@]}" --config-file "$SDK/pyproject.toml" --explicit-package-bases ciro_runner.py stand_in.py)
+  (cd src/ciro/_runs/on_worker && "${mypy[@]}" --config-file "$SDK/pyproject.toml" --explicit-package-bases ciro_runner.py)
   for example in "${examples[@]}"; do MYPYPATH=src "${mypy[@]}" "$example"; done
   MYPYPATH=src "${mypy[@]}" "$ROOT/tests/soak"
   cd "$ROOT/tests/soak"
@@ -63,6 +64,7 @@ install() {
     step "pip install $source"
     python3 -m venv --clear venv && venv/bin/pip install --quiet --disable-pip-version-check "$source"
     venv/bin/python -c 'import ciro, importlib.resources as r; ciro.Client(); r.files(ciro).joinpath("py.typed").read_text()'
+    venv/bin/ciro run --help >/dev/null
   done
 }
 

@@ -51,7 +51,7 @@ step_engines() {
     CIRO_TEST_ENGINE=docker run_tests || return
   # Debian's Python stands in for the official image. It must have the client's minor version.
   command podman import --quiet "$CIRO_TEST_MODEL_TREE" localhost/python:3 >/dev/null && debug_programs || return
-  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results,warm}.py
+  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results,run,warm}.py
 }
 
 # Prints the path of an archive of Debian with Python, and with a model in root's cache, as a build leaves it.

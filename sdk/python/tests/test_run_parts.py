@@ -1,0 +1,309 @@
+"""The parts of `ciro run` that need no cluster."""
+
+import io
+import os
+import random
+import re
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from run_user import read, write
+
+from ciro import CiroError
+from ciro._functions.job_options import COMMAND
+from ciro._runs import command_line, digests, fetch, parcel, placement, selection
+from ciro._runs.money import Currency, Funds
+from ciro._runs.screen import Filter, plain
+
+SEED = int(os.environ.get("CIRO_TEST_SEED") or random.randrange(2**32))
+
+
+@pytest.fixture
+def draw():
+    print("CIRO_TEST_SEED", SEED)
+    return random.Random(SEED)
+
+
+@pytest.fixture
+def root(tmp_path, monkeypatch):
+    root = tmp_path / "work/nets"
+    root.mkdir(parents=True)
+    monkeypatch.chdir(root)
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    return root
+
+
+def selected(root, *words, data=(), exclude=(), is_private=True):
+    given = [selection.data_of(option, root) for option in data]
+    named = command_line.place(command_line.parse(["true", *words]), root, given).named
+    found = selection.select(root, named, given, exclude, is_private)
+    names = [[selection.shown(it.name) for it in tree if it.is_file()] for tree in (found.code, *found.data.values())]
+    return (
+        sorted(names[0]),
+        sorted(name for tree in names[1:] for name in tree),
+        list(map(selection.shown, found.withheld)),
+    )
+
+
+@pytest.fixture
+def repository(root):
+    names = "train.py best.pt logs/keep.txt logs/old data/a.bin data/prepare.py data/.env ckpt/m env/pyvenv.cfg"
+    write(root, {**dict.fromkeys(names.split(), ""), ".gitignore": "*.pt\n*.bin\nlogs\nckpt\n"})
+    subprocess.run("git init -q && git add -f best.pt logs/keep.txt", shell=True, check=True)
+    return root
+
+
+CODE = [".gitignore", "best.pt", "data/prepare.py", "logs/keep.txt", "train.py"]
+
+
+def test_tracked_files_go_and_ignored_data_goes_only_to_known_workers(repository):
+    assert selected(repository) == (CODE, ["data/a.bin"], [])
+    assert selected(repository, "--from=ckpt") == (sorted([*CODE, "ckpt/m"]), ["data/a.bin"], [])
+    assert selected(repository, "ckpt", is_private=False) == (CODE, [], ["ckpt", "data/a.bin"])
+    assert selected(repository, data=["data", "ckpt"], is_private=False) == (CODE, ["ckpt/m", "data/a.bin"], [])
+
+
+def test_ciroignore_and_private_names_win_over_every_wish(repository):
+    write(repository, {".ciroignore": ".*ignore\nbest.pt\n/data/a.bin\n!logs/\n"})
+    code = ["data/prepare.py", "logs/keep.txt", "logs/old", "train.py"]
+    assert selected(repository, "best.pt", "data/.env", data=["data"], is_private=False) == (code, [], [])
+    assert selected(repository, exclude=["logs", "*.py"])[0] == []
+
+
+def test_a_link_to_data_is_followed_but_not_in_a_circle_and_not_to_strangers(root, tmp_path):
+    write(tmp_path, {"disk/a": ""})
+    (root / "data").symlink_to(tmp_path / "disk")
+    (root / "scratch").symlink_to(tmp_path / "disk")
+    (root / "self").symlink_to(root)
+    (tmp_path / "disk/loop").symlink_to(tmp_path / "disk")
+    assert selected(root) == ([], ["data/a"], [])
+    assert selected(root, is_private=False) == ([], [], ["data"])
+
+
+@pytest.mark.parametrize("option", ["..", ".", "../../x=../other", "train.py=../other", "../home=../other", "missing"])
+def test_data_cannot_take_a_place_that_is_not_free(root, option):
+    write(root, {"train.py": "", "../other/a": ""})
+    with pytest.raises(CiroError, match="--data"):
+        selection.data_of(option, root)
+
+
+def test_the_home_directory_is_no_project(root, monkeypatch):
+    monkeypatch.setenv("HOME", str(root))
+    with pytest.raises(CiroError, match="home directory"):
+        selection.find_root()
+
+
+def test_a_command_gets_paths_that_work_on_the_worker(root, capsys):
+    write(root, {"a.py": "", "go.sh": "export CUDA_VISIBLE_DEVICES=1"})
+
+    def placed(*words):
+        return " ".join(command_line.place(command_line.parse(words), root, []).words)
+
+    assert placed("A=1", "uv", "run", "a.py", "x=1") == "python a.py x=1"
+    assert (
+        placed(sys.executable, f"{root}/a.py", f"--out={root}/new/") == f"{Path(sys.executable).name} a.py --out=new/"
+    )
+    assert placed("cat", "/dev/null", "../results", "https://a/b", "/") == "cat /dev/null ../results https://a/b /"
+    assert not capsys.readouterr().err
+    placed("bash", "go.sh", f"{root.parent}/new")
+    assert re.search("(?s)new does not come back.*go.sh sets CUDA_VISIBLE_DEVICES", capsys.readouterr().err)
+    refused = [["a.py"], ["python a.py"], ["A=1"], ["cp", "../../x"], ["sh", "-c", "CUDA_VISIBLE_DEVICES=0 x"]]
+    for words in refused:
+        with pytest.raises(CiroError):
+            placed(*words)
+
+
+def test_another_python_than_our_own_is_refused(tmp_path):
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "other"], check=True)
+    command_line.check_python(sys.executable)
+    with pytest.raises(CiroError, match="install ciro in it"):
+        command_line.check_python(str(tmp_path / "other/bin/python"))
+
+
+def test_unchanged_files_are_read_once_and_any_change_is_seen(root, monkeypatch):
+    def digests_and_reads():
+        pieces = [
+            it for it in parcel.pieces_of(selection.select(root, [], [], [], True), [], 1 << 30) if "data" in it.name
+        ]
+        unread = [piece for piece in pieces if not piece.recall()]
+        for piece in unread:
+            piece.read(lambda _: None)
+        return [piece.sha256 for piece in pieces], len(unread)
+
+    write(root, {"data/a": "one", "data/large": bytes(4 << 20)})
+    first, _ = digests_and_reads()
+    assert digests_and_reads() == (first, 2), "new files may change again within the same tick"
+    monkeypatch.setattr(digests, "_OLD_SECS", 0)
+    monkeypatch.setattr(digests, "_DIRTY_SECS", 0)
+    digests_and_reads()
+    is_remembered = digests._file_system_of(str(root)) in digests._FILE_SYSTEMS
+    assert digests_and_reads() == (first, 0 if is_remembered else 2)
+
+    before = (root / "data/a").stat()
+    while (root / "data/a").stat().st_ctime_ns == before.st_ctime_ns:
+        (root / "data/a").write_text("two")
+        os.utime(root / "data/a", ns=(before.st_atime_ns, before.st_mtime_ns))
+    changed, _ = digests_and_reads()
+    assert changed[0] != first[0] and changed[1] == first[1]
+
+
+def test_drawn_data_is_cut_into_pieces_that_a_job_can_have(draw):
+    def entry(name, size):
+        return selection.Entry(name, name, os.stat_result((0o100644, 0, 0, 0, 0, 0, size, 0, 0, 0)))
+
+    for _ in range(10):
+        sizes = [draw.choice([0, 10**5, 3 << 20, 5 << 20, 30 << 20]) for _ in range(draw.randrange(1500))]
+        files = selection.Selection()
+        for number, size in enumerate(sizes):
+            top = f"project/{draw.randrange(draw.choice([1, 200]))}/data"
+            files.data.setdefault(top, []).append(entry(f"{top}/{number}", size))
+        pieces = parcel.pieces_of(files, [], 2 << 30)
+        assert len(pieces) <= 512 and sum(piece.is_archive for piece in pieces) <= 62
+        sent = sorted(it.name for piece in pieces[1:] for it in piece.entries)
+        assert sent == sorted(it.name for tree in files.data.values() for it in tree)
+
+
+ESCAPES = [
+    "\x1b",
+    "[",
+    "]",
+    "P",
+    "\\",
+    "\x07",
+    "\x9b",
+    "\x9d",
+    "2J",
+    "H",
+    "31m",
+    "5A",
+    "K",
+    "?1049h",
+    "6n",
+    "c",
+    "\n",
+    "\r",
+]
+
+
+def test_drawn_output_can_only_colour_and_redraw_its_own_lines(draw):
+    for _ in range(2000):
+        data = "".join(draw.choices([*ESCAPES, "\x1b[", "\x1b[", "ü", "\u202e"], k=draw.randrange(30))).encode()
+        cut, screen = draw.randint(0, len(data)), Filter()
+        shown, depth = screen.feed(data[:cut]) + screen.feed(data[cut:]), 0
+        for step in re.finditer(r"\n|\x1b\[(\d+)A", shown):
+            depth += 1 if step[0] == "\n" else -int(step[1])
+            assert depth >= 0, data
+        assert re.sub(r"\x1b\[\d*[mAK]|[\n\r]", "", shown).isprintable(), data
+        assert plain(data.decode()).isprintable()
+
+
+def test_nested_progress_bars_pass_unchanged():
+    bars = "\r 10%|█\n\r\x1b[1;32m 50%\x1b[0m\x1b[1A\r\x1b[2K 20%\n"
+    screen = Filter()
+    assert "".join(screen.feed(bytes([byte])) for byte in bars.encode()) == bars
+
+
+PARTS = [
+    "project",
+    "home",
+    "..",
+    ".",
+    "",
+    "a",
+    "A",
+    ".git",
+    ".GIT",
+    ".ciro-fetched",
+    ".ciro-end",
+    "link",
+    "x" * 300,
+    "\x1b[2J",
+]
+KINDS = [tarfile.REGTYPE] * 4 + [tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.FIFOTYPE, tarfile.CHRTYPE]
+
+
+def test_no_drawn_archive_writes_outside_its_directory_or_anything_but_plain_files(draw, tmp_path):
+    write(tmp_path, {"outside/a": "mine"})
+    run = SimpleNamespace(id="job", has_ended=True)
+    for number in range(100):
+        archive, directory = io.BytesIO(), tmp_path / f"run-{number}"
+        with tarfile.open(fileobj=archive, mode="w") as tar:
+            for _ in range(12):
+                start = draw.choice(["", "project/", "project/", "/", "../outside/", f"{tmp_path}/outside/"])
+                entry = tarfile.TarInfo(start + "/".join(draw.choices(PARTS, k=draw.randint(1, 3))))
+                entry.type, entry.linkname, entry.mode = draw.choice(KINDS), f"{tmp_path}/outside", 0o6777
+                entry.size = 5 * entry.isfile()
+                tar.addfile(entry, io.BytesIO(b"other"))
+        archive.seek(0)
+        fetched = fetch._unpack(archive, None, directory, run)
+        assert set(read(directory)) == {*fetched.sizes, ".ciro-fetched"} and fetch._record_in(directory)["job"] == "job"
+        for path in directory.rglob("*"):
+            assert not path.is_symlink() and not path.stat().st_mode & 0o6002 and path.name.lower() != ".git"
+    assert [name for name in read(tmp_path) if not name.startswith("run-")] == ["outside/a"]
+    assert read(tmp_path / "outside") == {"a": "mine"}
+
+
+def offer(**fields):
+    prices = {"per_gpu": "100", "per_cpu": "0", "per_memory_gb": "0"}
+    usual = {"workers": 1, "ready": True, "trusted": False, "cpus": 8, "ram_mb": 32768, "gpus": 1, "images": []}
+    limits = {"cache_bytes": 1 << 30, "max_run_secs": 86400, "secs_left": None, "fixed_price": "0"}
+    return {
+        **usual,
+        **limits,
+        "architecture": "x86_64",
+        "metered": True,
+        "runs": True,
+        "hourly_prices": prices,
+        **fields,
+    }
+
+
+def placed(types, **wishes):
+    wishes = {"gpus": 1, "cpus": None, "ram_mb": None, "trusted": False, "image": None, "type": None, **wishes}
+    return placement.place([{"type": name, "offers": it} for name, it in types.items()], placement.Wishes(**wishes))
+
+
+def test_a_run_gets_a_type_with_a_network_if_one_fits_and_less_if_no_worker_is_large():
+    containers = [offer(images=["docker.io/library/python"], cpus=2, gpus=2)]
+    assert placed({"container": containers, COMMAND: [offer()]}).type() == COMMAND
+    found = placed({"container": containers, COMMAND: [offer()]}, gpus=2)
+    assert (found.image, found.resources, found.is_reduced) == (
+        placement.IMAGE,
+        {"cpus": 2, "ram_mb": 12288, "gpus": 2},
+        True,
+    )
+    for types, wishes, text in [
+        ({"python3_9": [offer()]}, {}, "types for runs are: python3_9"),
+        ({COMMAND: [offer(metered=False)]}, {}, "hourly prices"),
+        ({COMMAND: [offer(runs=False)]}, {}, "upgrade"),
+        ({"container": containers}, {"image": "python-evil"}, "allow are: docker.io/library/python"),
+    ]:
+        with pytest.raises(CiroError, match=text):
+            placed(types, **wishes)
+
+
+@pytest.mark.parametrize(
+    ("fields", "funds", "minutes"),
+    [
+        ({}, {}, 480),
+        ({"max_run_secs": 7200}, {}, 120),
+        ({"secs_left": 7200}, {}, 115),
+        ({"secs_left": 600, "max_run_secs": 14400}, {}, 235),
+        ({"fixed_price": "100"}, {"max_price": 300}, 114),
+        ({}, {"available": 200, "reserved": 800}, 114),
+        ({}, {"available": 1, "reserved": 199}, 114),
+    ],
+)
+def test_the_default_timeout_is_one_that_a_worker_bids_for(fields, funds, minutes):
+    found = placement.timeout(placed({COMMAND: [offer(**fields)]}), None, Funds(Currency("EUR", 2), **funds))
+    assert found.seconds == minutes * 60
+
+
+def test_an_amount_is_never_shown_too_low():
+    texts = [Currency("EUR", 6).text(amount) for amount in (0, 1, 1234, 100_000, 12_345_678)]
+    assert texts == ["0.00 EUR", "0.000001 EUR", "0.00124 EUR", "0.10 EUR", "12.35 EUR"]
+    assert [Currency("", 0).text(1200), Currency("GPUh", 0).text(10)] == ["1200", "10 GPUh"]
