@@ -1,9 +1,8 @@
 """Trains a small neural network on scikit-learn's handwritten digits, and continues from its last checkpoint.
 
-The program knows nothing of the cluster. It writes to the directory in its argument, and loads what it finds there.
+The program knows nothing of the cluster. It writes `model.npz`, and loads that file if it finds one.
 """
 
-import sys
 from pathlib import Path
 
 import numpy as np
@@ -34,19 +33,19 @@ def load(path: Path) -> dict[str, np.ndarray]:
     return {"first": random(0, 0.1, (64, HIDDEN)), "second": random(0, 0.1, (HIDDEN, 10)), "epoch": np.array(0)}
 
 
-def main(outputs: Path) -> None:
+def main() -> None:
     pixels, labels = load_digits(return_X_y=True)
-    images, model = pixels / 16, load(outputs / "model.npz")
+    images, model = pixels / 16, load(Path("model.npz"))
     print(f"starting at epoch {model['epoch']}")
     while model["epoch"] < EPOCHS:
         # The order depends only on the epoch, so a continued run takes the same steps.
         for batch in np.random.default_rng(int(model["epoch"])).permutation(1440).reshape(-1, BATCH):
             learn(model, images[batch], labels[batch])
         model["epoch"] += 1
-        np.savez(outputs / "next.npz", **model)
-        (outputs / "next.npz").replace(outputs / "model.npz")
+        np.savez("next.npz", **model)
+        Path("next.npz").replace("model.npz")
         accuracy = (predict(model, images[1440:])[1].argmax(axis=1) == labels[1440:]).mean()
         print(f"epoch {model['epoch']}: {accuracy:.1%} of the unseen digits are right")
 
 
-main(Path(sys.argv[1]))
+main()
