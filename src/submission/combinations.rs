@@ -17,7 +17,7 @@ use super::{CheckDto, FieldError, Submission, invalid};
 pub const RULES: &[Rule] = &[
     RESUME_FROM.needs(SAVE_EVERY, "resume_from needs save_every_secs"),
     SAVE_GRACE.needs(SAVE_EVERY, "save_grace_secs needs save_every_secs"),
-    NOT_RESUMABLE.needs(SAVE_EVERY, "resumable: false needs save_every_secs"),
+    NOT_RESUMABLE.needs(SAVE_EVERY, "resumable cannot be false without save_every_secs"),
     RUN.needs(SAVE_EVERY, "run needs save_every_secs"),
     SAVE_EVERY.excludes(REDUNDANCY, "save_every_secs cannot be combined with redundancy"),
     SAVE_EVERY.excludes(CHECK, "save_every_secs cannot be combined with check"),

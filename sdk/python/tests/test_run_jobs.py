@@ -38,13 +38,13 @@ def files_in(directory):
 
 def until_log_ends(devnet, job):
     """The worker has then stored its last save, or given it up."""
-    until(lambda: json.loads(get(devnet, f"/jobs/{job.id}/logs"))["ended"])
+    until(lambda: json.loads(get(devnet, f"/jobs/{job.id}/logs?format=json"))["ended"])
     return job.info()
 
 
 def sent_bytes(devnet):
     lines = get(devnet, "/metrics").decode().splitlines()
-    return sum(int(line.split()[-1]) for line in lines if line.startswith("ciro_job_checkpoint_bytes_total"))
+    return sum(float(line.split()[-1]) for line in lines if line.startswith("ciro_job_checkpoint_bytes_total"))
 
 
 def test_a_result_omits_what_the_client_has_and_no_leftover_process_delays_it(script, devnet):
@@ -88,7 +88,8 @@ def test_large_outputs_are_in_a_final_checkpoint_that_a_cancel_does_not_stop(scr
             pass
         job.cancel()
     else:
-        assert files_in(job.result().extract("result")) == ["ciro-left-out.txt", "log"]
+        with pytest.warns(UserWarning, match="lacks some outputs"):
+            assert files_in(job.result().extract("result")) == ["ciro-left-out.txt", "log"]
     assert until_log_ends(devnet, job)["saved"]["final"] and not [line for line in job.logs() if "not stored" in line]
     assert (job.saved("saved") / "model").stat().st_size == 33 * MIB
 
