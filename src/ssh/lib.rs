@@ -1,0 +1,1 @@
+//! The SSH server that runs inside a job.
