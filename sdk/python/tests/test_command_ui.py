@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -86,6 +87,7 @@ def test_only_the_holder_of_the_link_acts_as_the_invited_person(node):
         for code in ["", "0" * 32, "é"]:
             assert ui.status("/enter", "POST", X_Ciro_Code=code) == 401
         assert ui.status("/enter", "POST", X_Ciro_Code=ui.code, Origin="http://other.test") == 403
+        assert ui.status("/", Content_Length="many") == 400
         with ui.open("/") as page:
             assert "connect-src 'self';" in page.headers["Content-Security-Policy"]
             assert not any(name.startswith(("X-Ciro", "Set-Cookie")) for name in page.headers)
@@ -157,9 +159,15 @@ def test_a_large_file_passes_in_both_directions_with_little_memory(node):
         with ui.open(path, Range="bytes=5-9") as part:
             assert (part.status, part.read()) == (206, content[5:10])
         # The browser may leave in the middle.
-        for _ in range(10):
+        for seconds in [0, 1]:
             with ui.open(path) as left:
                 assert left.read(1 << 20) == content[: 1 << 20]
+                time.sleep(seconds)
+        with socket.create_connection(("127.0.0.1", ui.port)) as upload:
+            head = f"PUT /files/{'1' * 64}?size=9 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n"
+            upload.sendall(f"{head}Authorization: Bearer {ui.secret}\r\n\r\nhalf".encode())
+            assert ui.status("/status") == 200
+        assert ui.status("/status") == 200
         peak_kb = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{ui.process.pid}/status").read_text())
         assert not peak_kb or int(peak_kb[1]) < 128 * 1024
 

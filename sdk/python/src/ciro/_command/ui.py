@@ -2,6 +2,7 @@
 
 import argparse
 import asyncio
+import logging
 import os
 import re
 import signal
@@ -10,6 +11,7 @@ import threading
 import webbrowser
 
 from aiohttp import web
+from aiohttp.http import HttpProcessingError
 
 from .._errors import CiroError
 from .._settings import find_nodes
@@ -61,6 +63,7 @@ async def _job_id(transport: Transport, name: str) -> str:
 
 
 async def _serve(transport: Transport, entry: Entry, port: int) -> None:
+    logging.getLogger("aiohttp.server").addFilter(_is_own_fault)
     server = web.Server(Proxy(transport, entry).answer, handler_cancellation=True, access_log=None)
     runner = web.ServerRunner(server, shutdown_timeout=_SHUTDOWN_SECS)
     await runner.setup()
@@ -74,6 +77,11 @@ async def _serve(transport: Transport, entry: Entry, port: int) -> None:
     finally:
         signal.signal(signal.SIGINT, usual)
         await runner.cleanup()
+
+
+def _is_own_fault(record: logging.LogRecord) -> bool:
+    """Anybody can send a malformed request to the port, and must not write to the terminal in that way."""
+    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 
 async def _listen(runner: web.ServerRunner, port: int) -> int:
