@@ -132,6 +132,7 @@ with ciro.Client() as client:
   const page = await (await openBrowser(story, cluster))(undefined, `#/jobs/${raised.id}`);
   assert.deepEqual(await downloaded(page, "models/best.txt"), ["best.txt", "weights"]);
   assert.match(await page.locator("h1 .state.bad").innerText(), /raised/);
+  assert.equal(await page.locator("main .state", { hasText: "completed" }).count(), 0);
 
   await visit(page, `#/jobs/${returned.id}`);
   assert.deepEqual(await downloaded(page, "score.txt"), ["score.txt", "0.9"]);

@@ -20,6 +20,8 @@ const TITLES = { stderr: "Standard error", stdout: "Standard output", merged: "O
 const newStream = (name) => ({
   name,
   text: "",
+  /** The text as it is shown. */
+  plain: "",
   offset: 0,
   isCut: false,
   hasEnded: false,
@@ -74,6 +76,7 @@ export function jobLog(id, query, draw) {
       stream.offset = Math.max(part.next_offset, query.log ? 0 : part.size - most);
       [stream.text, stream.hasEnded] = [stream.offset > part.next_offset ? "" : text.slice(-most), part.ended];
       stream.isCut ||= stream.offset > part.next_offset;
+      stream.plain = plainText(stream.text);
       stream.isRead = true;
       show();
       await new Promise((resolve) => setTimeout(resolve, part.size - part.offset > most ? 10 * PAUSE : PAUSE));
@@ -136,9 +139,9 @@ export function jobLog(id, query, draw) {
     if (!attempt) return null;
     const texts = streams
       .filter(({ text }) => text && (job.run || !(text.includes("\0") && text.includes("\ufffd"))))
-      .map(({ name, text, isCut }) => [
+      .map(({ name, plain, isCut }) => [
         h("h3", { key: name }, TITLES[name], isCut && !query.log && ", its end"),
-        h(query.log ? "pre.log.tall" : "pre.log", { key: name, tabindex: 0 }, matching(plainText(text))),
+        h(query.log ? "pre.log.tall" : "pre.log", { key: name, tabindex: 0 }, matching(plain)),
       ]);
     const choices = attempts
       .slice(-10)

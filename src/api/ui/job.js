@@ -189,10 +189,12 @@ function timeline(job, { attempts, history }) {
   /** @type {(label: Child, spans: Child, text: Child) => Element} */
   const row = (label, spans, text) =>
     h("li", {}, h("span", {}, label), h("svg", { "aria-hidden": "true" }, spans), h("span.dim", {}, text));
-  const rows = attempts.map(({ attempt, worker_id, awarded_at, ended_at, outcome }) => {
+  const rows = attempts.map(({ attempt, worker_id, awarded_at, ended_at, outcome: ending }) => {
+    const outcome = ending === "completed" && job.raised_calls ? "raised" : ending;
+    const isBad = ["failed", "raised"].includes(outcome);
     const [awarded, colour] = [
       awarded_at ?? start,
-      !ended_at ? "blue" : ["completed", "voted"].includes(outcome) ? "good" : outcome === "failed" ? "bad" : "dim",
+      !ended_at ? "blue" : ["completed", "voted"].includes(outcome) ? "good" : isBad ? "bad" : "dim",
     ];
     const spans = [span("hatched", queuedBefore(awarded), awarded), span(colour, awarded, ended_at)];
     const text = [

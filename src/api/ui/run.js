@@ -1,6 +1,6 @@
 // What the page of a job shows if `ciro run` has made it: its command, how to continue it, and its own files.
 
-import { urlOf } from "./api.js";
+import { me, urlOf } from "./api.js";
 import { listFiles } from "./archive.js";
 import { h } from "./dom.js";
 import { bytes, several, time } from "./format.js";
@@ -43,7 +43,7 @@ export function runCard(job) {
  */
 function ownPath(name) {
   if (name.split("/").some((part) => part.startsWith(".ciro-"))) return null;
-  if (name === "ciro-output.log") return name;
+  if (["ciro-output.log", "ciro-left-out.txt"].includes(name)) return name;
   if (name.startsWith("project/")) return name.slice("project/".length);
   return name.startsWith("home/") ? `ciro-${name}` : `ciro-parent/${name}`;
 }
@@ -53,6 +53,9 @@ function ownPath(name) {
  * @param {Job} job
  */
 const checkpointOf = ({ state, saved }) => (state !== "completed" || saved?.final ? saved : null);
+
+/** @param {Job} job */
+const hasForeignCheckpoint = (job) => !!checkpointOf(job) && job.client !== me?.client;
 
 /**
  * @param {string} id
@@ -89,7 +92,7 @@ export function runFiles(id, draw) {
   function follow(job) {
     const saved = checkpointOf(job);
     const source = saved?.sha256 ?? (job.state === "completed" ? "result" : "");
-    if (!source || source === asked || job.kept_by === "history") return;
+    if (!source || source === asked || job.kept_by === "history" || hasForeignCheckpoint(job)) return;
     asked = source;
     void failureOf(open(source, saved)).then((reason) => {
       if (source !== asked) return;
@@ -101,6 +104,7 @@ export function runFiles(id, draw) {
 
   /** @param {Job} job */
   function content(job) {
+    if (hasForeignCheckpoint(job)) return note("They are in a checkpoint, which only the run's client can read.");
     if (failure) return note(`The files cannot be listed: ${failure}`);
     if (!shown && job.save_failure?.kept) return note("The worker still has them.");
     if (!shown) return note(asked ? "Loading…" : job.finished_at ? "The run has saved none." : "None is saved yet.");
