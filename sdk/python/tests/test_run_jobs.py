@@ -139,7 +139,8 @@ def save_again_and_again(devnet, ciro, tmp_path, sizes, step, saves):
     before = sent_bytes(devnet)
     job = ciro.submit("dir", script, save_every=1, timeout_secs=3600, retry={"exit_is_final": True})
     for n in range(1, saves + 1):
-        until(lambda least=sum(sizes) + n * step: job.info().get("saved", {"size": 0})["size"] > least)
+        size = sum(sizes) + n * step
+        until(lambda least=size: job.info().get("saved", {"size": 0})["size"] > least)
         (tmp_path / str(n)).touch()
     job.wait()
     return job, sent_bytes(devnet) - before
@@ -160,7 +161,7 @@ def test_ten_saves_send_an_unchanged_gigabyte_once_and_a_backup_has_it(tmp_path)
     # With the log, the archive grows beyond 1 GiB.
     sizes, step = [1_000_000_000, 5_000_000, 12_000_000, 50_000_000], 1_000_000
     with running(tmp_path / "net", 1, "--workers", 1) as devnet, Client(devnet.urls()) as ciro:
-        job, sent = save_again_and_again(devnet, ciro, tmp_path, sizes, step, saves=10)
+        _, sent = save_again_and_again(devnet, ciro, tmp_path, sizes, step, saves=10)
         print(f"ten saves of {sum(sizes)} unchanged bytes and a log of {10 * step} have sent {sent}")
         assert sent < 1.1 * sum(sizes)
         devnet.administer("cluster", "backup", "--with-files", "backup")

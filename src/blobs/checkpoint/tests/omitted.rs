@@ -35,6 +35,11 @@ impl Job {
         assert_eq!(outputs.pack(&mut result).unwrap(), left_out.len());
         assert_eq!(files(&result), files(&bytes(&packed)));
         restored(&bytes(&packed));
+        let file = self.worker.path().join("archive");
+        for (archive, is_one) in [(&bytes(&packed), true), (&result, false)] {
+            fs::write(&file, archive).unwrap();
+            assert_eq!(is_checkpoint(&file), is_one);
+        }
         (files(&result), left_out)
     }
 }
