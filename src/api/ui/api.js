@@ -42,9 +42,12 @@ export function stored(use) {
 
 /** @param {string} secret empty to log out */
 export function setToken(secret) {
+  const kept = stored(() => localStorage.getItem(TOKEN_KEY));
+  const isOfNewerCiroUi = !secret && kept !== token && kept?.startsWith(CIRO_UI_PREFIX);
   token = secret;
   reads.abort();
   reads = new AbortController();
+  if (isOfNewerCiroUi) return location.reload();
   stored(() => (secret ? localStorage.setItem(TOKEN_KEY, secret) : localStorage.removeItem(TOKEN_KEY)));
 }
 
@@ -53,7 +56,7 @@ export const hasToken = () => token !== "";
 /** Whether `ciro ui` serves the page. Its secret is valid only there, and it turns to other members by itself. */
 export const isBehindCiroUi = () => token.startsWith(CIRO_UI_PREFIX);
 
-// A tab of an earlier `ciro ui` on this port would log out, and so remove the secret of the new one.
+// The tabs of an earlier `ciro ui` on this port continue with the secret of the new one.
 addEventListener("storage", ({ key, newValue }) => {
   if (key === TOKEN_KEY && newValue?.startsWith(CIRO_UI_PREFIX)) location.reload();
 });
