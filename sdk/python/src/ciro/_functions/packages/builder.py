@@ -20,8 +20,8 @@ from .indexes import Uv, UvFailed, without_credentials
 from .requirements import Requirements
 
 _NO_COMPILERS = dict.fromkeys(["CC", "CXX", "FC", "CUDACXX", "RUSTC", "CARGO"], "false")
-# The lines of a failed build that a message repeats.
-_LINES_MAX = 8
+# How uv names a release that it could not build.
+_NOT_BUILT = re.compile(r"Failed\s+to\s+(?:download\s+and\s+)?build\s+`(([\w.-]+)(?:==|\s+@)[^`]*)`")
 
 
 class Builder:
@@ -29,21 +29,24 @@ class Builder:
 
     def __init__(self, wanted: Requirements, uv: Uv, locked: str, draft: Path) -> None:
         self._wanted, self._uv, self._locked, self._draft = wanted, uv, locked, draft
-        self._provided: dict[str, str] = {}
 
     def provide(self, name: str, version: str | None, url: str | None) -> str:
         """Returns the name of a directory in the cache. An error starts as uv's own for a failed build does."""
         release = f"{name} @ {url}" if url else f"{name}=={version}"
-        if release not in self._provided:
+        # A run resolves more than once with the same draft.
+        known = self._draft / cache.key(release)
+        if not known.exists():
             tree = Path(tempfile.mkdtemp(dir=self._draft))
             try:
                 if not _copy_installed(name, version, url, tree):
                     self._build(name, release, tree)
-            except (UvFailed, pure.Compiled) as error:
-                reason = f"it has the compiled file {error}" if isinstance(error, pure.Compiled) else _end_of(error)
-                raise UvFailed(f"Failed to build `{without_credentials(release)}` as pure Python: {reason}") from None
-            self._provided[release] = _keep(tree)
-        return self._provided[release]
+            except UvFailed as error:
+                raise UvFailed(f"Failed to build `{without_credentials(release)}`\n{error}") from None
+            except pure.Compiled as file:
+                reason = f"error: it has the compiled file {file}"
+                raise UvFailed(f"Failed to build `{without_credentials(release)}`\n{reason}") from None
+            known.write_text(_keep(tree))
+        return known.read_text()
 
     def _build(self, name: str, release: str, tree: Path) -> None:
         log.warning("building %s here, because it has no wheel", without_credentials(release))
@@ -58,6 +61,17 @@ class Builder:
         self._uv.run("pip", "install", *files, *flags, "--target", work / "site", env=_NO_COMPILERS)
         for built in importlib.metadata.distributions(path=[str(work / "site")]):
             pure.copy(installed.Installed(built.version, False, None, built), name, pure.files_of(built), tree)
+
+
+def failure_in(error: UvFailed) -> tuple[str, str] | None:
+    """If a build has failed: the package's name, and a sentence in place of the build's whole output."""
+    failed = _NOT_BUILT.search(str(error))
+    if not failed or error.is_of_the_network():
+        return None
+    lines = str(error).partition("hint:")[0].strip().splitlines()
+    last = next((it for it in reversed(lines) if re.search("[Ee]rror:", it)), lines[-1])
+    reason = "it needs a compiler" if re.search("""['"`]false['"`]""", str(error)) else last.strip()
+    return failed[2], f"{failed[1]} has no wheel, and cannot be built as pure Python: {reason.removeprefix('error: ')}"
 
 
 def _copy_installed(name: str, version: str | None, url: str | None, tree: Path) -> bool:
@@ -92,8 +106,3 @@ def _keep(tree: Path) -> str:
 
 def _name_in(line: str) -> str:
     return installed.normalized(re.split(r"[^\w.-]", line)[0])
-
-
-def _end_of(error: Exception) -> str:
-    lines = [line for line in str(error).partition("hint:")[0].splitlines() if line.strip()]
-    return "\n".join(["", *lines[-_LINES_MAX:]])

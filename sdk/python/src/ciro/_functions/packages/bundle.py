@@ -149,7 +149,10 @@ def compile_modules(tree: Path, top: str) -> None:
     """An archive has no times. Some packages have files that do not compile, which is no error."""
     options = ["-qq", "-j0", "--invalidation-mode=unchecked-hash", "-d", top, str(tree)]
     env = {**os.environ, "PYTHONPYCACHEPREFIX": ""}
-    subprocess.run([sys.executable, "-m", "compileall", *options], env=env, capture_output=True)
+    done = subprocess.run([sys.executable, "-m", "compileall", *options], env=env, capture_output=True)
+    # After Ctrl-C, the cache would keep modules that every job has to compile again.
+    if done.returncode not in (0, 1) or re.search(b"KeyboardInterrupt|BrokenProcessPool", done.stderr):
+        raise CiroError("packages", "the compilation of the packages was interrupted", "Try again.")
 
 
 def _remove_editable(tree: Path) -> None:

@@ -32,6 +32,8 @@ _UV_KEYS = re.compile(r"^\s*(\[\[(tool\.uv\.)?index\]\]|(no-|extra-)?index(-url)
 _PIP_KEYS = ("index-url", "extra-index-url", "find-links", "no-index", "trusted-host", "cert")
 _NOT_REACHED = re.compile("error sending request|Request failed after|HTTP status server error|lack of valid auth")
 _SUMMARY_MAX = 300
+# uv warns about an empty file of ours, which says nothing to the user.
+_EMPTY_FILE = "does not contain any dependencies"
 
 
 class UvFailed(Exception):
@@ -43,7 +45,8 @@ class UvFailed(Exception):
 
     def summary(self) -> str:
         """One line."""
-        text = " ".join(re.sub(r"[^\x20-\x7e]", " ", str(self)).split())
+        first = re.split(r"\n(?=\S)", str(self))[0]
+        text = " ".join(re.sub(r"[^\x20-\x7e]", " ", first).split())
         return text if len(text) <= _SUMMARY_MAX else f"{text[:_SUMMARY_MAX]}…"
 
 
@@ -79,7 +82,7 @@ class Uv:
             ) as process:
                 lines = [_relay(without_credentials(line)) for line in process.stderr or []]
             if process.returncode:
-                raise UvFailed("".join(lines).strip())
+                raise UvFailed("".join(it for it in lines if _EMPTY_FILE not in it).strip())
             output.seek(0)
             return output.read()
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from ..._transport import log
 from . import cache, installed
-from .builder import Builder
+from .builder import Builder, failure_in
 from .indexes import Uv, UvFailed
 from .requirements import Requirements
 
@@ -24,8 +24,7 @@ _TORCH = ("torch", "torchvision", "torchaudio")
 _NAMED_MAX = 12
 # Wheels for the first run on most workers. The default image has the second.
 _GLIBC, _NEWER_GLIBC = "2_34", "2_39"
-# How uv names a package that it could not build, and one for which it has found no wheel.
-_NOT_BUILT = re.compile(r"Failed\s+to\s+(?:download\s+and\s+)?build\s+`([\w.-]+)(?:==|\s+@)")
+# How uv names a package for which it has found no wheel.
 _NO_WHEEL = re.compile(r"([\w.-]+)(?:[=<>!~]\S*)?\s+ha(?:s|ve)\s+no\s+(?:usable\s+)?wheels")
 
 
@@ -147,10 +146,10 @@ class Resolver:
                 lacking = self._without_wheels(versions, urls, options)
                 built = {name: builder.provide(name, versions.get(name), urls.get(name)) for name in lacking}
             except UvFailed as error:
-                failed = _NOT_BUILT.search(str(error))
-                if not failed or failed[1] in compiled or error.is_of_the_network():
-                    raise UvFailed("\n".join(dict.fromkeys([*compiled.values(), str(error)]))) from None
-                compiled[failed[1]] = str(error)
+                failure = failure_in(error)
+                if not failure or failure[0] in compiled:
+                    raise UvFailed("\n".join([*compiled.values(), str(error)])) from None
+                compiled[failure[0]] = failure[1]
                 continue
             notes = [_note_on_compiled(list(compiled), first, versions)] if compiled else []
             return Choice(versions, options, bool(self._pinned_variant), self._glibc, built, sorted(urls), notes)
