@@ -78,11 +78,9 @@ def for_run(
     named = [found] if found else [cwd / it for it in requirements]
     if has_image and not named:
         return RunPackages([], None, paths, "those of the image", 0, False)
-    used = imports.Used(set(), set(), set(), set())
-    if not has_image:
-        used = imports.used_by(command, root, cwd.relative_to(root).as_posix(), files, paths, here)
+    used = imports.used_by(command, root, cwd.relative_to(root).as_posix(), files, paths, here)
     shown = ", ".join(_shown(it, root, cwd) for it in named)
-    may_replace = not requirements and not has_image and not used.missing
+    may_replace = not requirements and not used.missing
     why_installed = "" if named else declared.why_no_file(root, cwd)
     try:
         wanted = FileRequirements(named, found.parent if found else cwd)
