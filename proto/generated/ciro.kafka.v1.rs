@@ -139,6 +139,9 @@ pub struct Job {
     /// makes the job a run; feature level 8
     #[prost(message, optional, tag = "45")]
     pub run: ::core::option::Option<RunLabels>,
+    /// allowed or required; feature level 8
+    #[prost(string, optional, tag = "46")]
+    pub ssh: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunLabels {

@@ -783,6 +783,18 @@ pub struct Assignment {
     /// a checkpoint of any size may have parts; from feature level 8 on
     #[prost(bool, tag = "37")]
     pub takes_small_parts: bool,
+    /// the job's client may enter it, if the owner allows that for its type
+    #[prost(bool, tag = "38")]
+    pub permits_ssh: bool,
+}
+/// The header of a pipe that a coordinator opens to the SSH server of an attempt.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OpenPipe {
+    #[prost(message, optional, tag = "1")]
+    pub attempt: ::core::option::Option<AttemptRef>,
+    /// the name of the client that enters, for the owner; empty in a cluster without tokens
+    #[prost(string, tag = "2")]
+    pub client: ::prost::alloc::string::String,
 }
 /// What the cluster has taken from the worker's registration. If that is outdated, as after a restore, the worker
 /// refuses the attempt as not_ready, and registers again.

@@ -168,6 +168,7 @@ pub enum JobExtension {
     /// See [`Job::may_start_again`](crate::Job::may_start_again).
     NotResumable,
     Unsaved(Box<Unsaved>),
+    Ssh(crate::ssh::Ssh),
 }
 
 /// Who adds an extension to a job.
@@ -244,6 +245,7 @@ impl JobExtension {
             Self::Run(_) => ("run", RUNS, Client),
             Self::NotResumable => ("resumable", RUNS, Client),
             Self::Unsaved(_) => ("run", RUNS, Apply),
+            Self::Ssh(_) => ("ssh", RUNS, Client),
         }
     }
 
@@ -294,7 +296,7 @@ impl JobExtension {
             Self::KeepWarmSecs(_) | Self::CallsNotes(_) | Self::MapSize(_) | Self::FailedParents(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
             Self::Run(labels) => labels.project.len() + labels.command.len(),
-            Self::NotResumable | Self::Unsaved(_) => 0,
+            Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) => 0,
         }
     }
 }

@@ -44,7 +44,8 @@ pub const OFFERS: u32 = 6;
 /// the lists of [batches](super::batches), maps of [calls](super::calls), and the rules from [`Rule::SetTakesBack`] on.
 pub const PEOPLE: u32 = 7;
 
-/// Adds the jobs of [`ciro run`](super::project_run), jobs that are not resumable, and the rules from [`Rule::AnyVariable`] on.
+/// Adds the jobs of [`ciro run`](super::project_run), jobs that are not resumable, [SSH](super::ssh) into jobs,
+/// and the rules from [`Rule::AnyVariable`] on.
 pub const RUNS: u32 = 8;
 
 /// The newest level that this build knows.

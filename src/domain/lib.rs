@@ -77,6 +77,7 @@ pub mod run;
 pub mod score;
 pub mod sink_backlog;
 pub mod snapshot;
+pub mod ssh;
 pub mod state;
 pub mod time;
 pub mod tokens;

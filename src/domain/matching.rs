@@ -59,6 +59,7 @@ named_enum! {
         Settlement = "settlement",
         Metered = "metered",
         Check = "check",
+        Ssh = "ssh",
     }
 }
 
@@ -108,6 +109,9 @@ fn walk(
     let refused = has.refused_inputs(spec, worker.standing);
     for (requirement, wanted, offered) in refused.into_iter().chain(has.lacking_resources(spec)) {
         visit(requirement, &|| (wanted.clone(), offered.clone()))?;
+    }
+    if spec.requires_ssh() && !has.allows_ssh(&spec.kind) {
+        visit(Requirement::Ssh, &|| ("a job type with ssh = true".to_owned(), String::new()))?;
     }
     for (requirement, wanted, offered, unit) in amounts(spec, worker) {
         if offered < wanted {
@@ -227,6 +231,7 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.has_split_checkpoint().then_some(b'p'));
     bytes.extend(spec.save_grace_secs().map(|_| b'g'));
     bytes.extend(spec.is_run().then_some(b'R'));
+    bytes.extend(spec.requires_ssh().then_some(b'S'));
     bytes.extend(spec.shared().first().map(|_| b's'));
     bytes.extend(spec.shared_schemes().into_iter().flat_map(|scheme| scheme.bytes().chain([b':'])));
     bytes.extend(spec.image_options().map(|_| b'i'));

@@ -303,6 +303,7 @@ fn spec(spec: &JobSpec) -> CheckResult {
     let is_consistent = if spec.saves() { may_save } else { !spec.needs_checkpoints() };
     ensure(is_consistent, || "the job cannot have checkpoints".to_owned())?;
     ensure(spec.keep_warm_secs().is_none() || spec.may_share_a_process(), || "the job cannot be kept warm".to_owned())?;
+    ensure(spec.ssh().is_none() || spec.may_permit_ssh(), || "the job cannot permit SSH".to_owned())?;
     spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
@@ -339,7 +340,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
         JobExtension::MapSize(_) | JobExtension::FailedParents(_) => true,
-        JobExtension::NotResumable | JobExtension::Unsaved(_) => true,
+        JobExtension::NotResumable | JobExtension::Unsaved(_) | JobExtension::Ssh(_) => true,
         JobExtension::Run(labels) => labels.is_valid(),
         JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::CallsNotes(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
@@ -354,10 +355,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
         JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
         JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) | JobExtension::Prepaid(_) => true,
-        JobExtension::Payees(_)
-        | JobExtension::Tokens(_)
-        | JobExtension::Suspects(_)
-        | JobExtension::ContextAbove(_) => true,
+        JobExtension::Payees(_) | JobExtension::Tokens(_) => true,
+        JobExtension::Suspects(_) | JobExtension::ContextAbove(_) => true,
         JobExtension::DeliversUnchecked | JobExtension::RepeatsFor(_) | JobExtension::UntrustedInputs => true,
         JobExtension::ModelLimits(limits) => (1..=crate::models::QUEUE_MAX_SECS).contains(&limits.queue_secs),
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),

@@ -253,6 +253,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         priority: job.spec.priority.into(),
         may_repeat: job.may_wait(),
         is_run: job.spec.is_run(),
+        permits_ssh: job.spec.ssh().is_some(),
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
         model_path: job.spec.model().map_or("", |request| request.path.as_str()).to_owned(),
 

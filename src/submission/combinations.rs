@@ -58,6 +58,10 @@ pub const RULES: &[Rule] = &[
     KEEP_WARM.excludes(SAVE_EVERY, "keep_warm_secs cannot be combined with save_every_secs"),
     KEEP_WARM.excludes(MODEL, "keep_warm_secs cannot be combined with model"),
     KEEP_WARM.excludes(PARENT_OUTPUTS, "keep_warm_secs cannot be combined with the outputs of other jobs"),
+    SSH.excludes(CHECK, "ssh cannot be combined with check"),
+    SSH.excludes(REDUNDANCY, "ssh cannot be combined with redundancy"),
+    SSH.excludes(KEEP_WARM, "ssh cannot be combined with keep_warm_secs"),
+    SSH.excludes(NOT_METERED, "ssh cannot be combined with metered: false"),
 ];
 
 const ONE_INPUT: &str = "input_of must not be given together with payload or input";
@@ -93,6 +97,7 @@ const RESUME_FROM: Term = term("`resume_from`", |job| job.resume_from.is_some())
 const RUN: Term = term("`run`", |job| job.run.is_some());
 const SAVE_GRACE: Term = term("`save_grace_secs`", |job| job.save_grace_secs.is_some());
 const SAVE_EVERY: Term = term("`save_every_secs`", |job| job.save_every_secs.is_some());
+const SSH: Term = term("`ssh`", |job| job.ssh.is_some());
 const TYPE_MODEL: Term = term("the type `model`", |job| job.r#type == models::TYPE);
 const WORKDIR: Term = term("`workdir`", |job| job.workdir.as_ref().is_some_and(|path| !path.is_empty()));
 
@@ -227,6 +232,10 @@ mod tests {
             (json!({"keep_warm_secs": 1, "save_every_secs": 1}), "keep_warm_secs"),
             (json!({"keep_warm_secs": 1, "type": "model", "model": "a"}), "keep_warm_secs"),
             (json!({"keep_warm_secs": 1, "files": [{"name": "a", "outputs_of": []}]}), "keep_warm_secs"),
+            (json!({"ssh": "allowed", "check": true}), "ssh"),
+            (json!({"ssh": "required", "redundancy": 2}), "ssh"),
+            (json!({"ssh": "allowed", "keep_warm_secs": 1}), "ssh"),
+            (json!({"ssh": "allowed", "metered": false}), "ssh"),
         ]
     }
 
@@ -250,6 +259,7 @@ mod tests {
             json!({"metered": false, "redundancy": 2, "image": by_digest}),
             json!({"metered": true, "check": true, "image": by_digest}),
             json!({"keep_warm_secs": 1, "metered": true, "redundancy": 1, "check": false}),
+            json!({"ssh": "required", "redundancy": 1, "check": false}),
             json!({"check": {"args": ["judge"]}, "image": "python"}),
             json!({"check": {"type": "judge", "args": []}, "image": "python"}),
         ] {

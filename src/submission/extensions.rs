@@ -21,7 +21,9 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let env = submission.env.as_ref().filter(|all| !all.is_empty()).map(files::env);
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
     let saving = super::checkpoints::extensions(submission)?;
-    let metered = (submission.metered == Some(true) || !saving.is_empty()).then_some(Ok(JobExtension::Metered));
+    let ssh = submission.ssh.as_ref().map(super::ssh::SshDto::checked);
+    let metered =
+        (submission.metered == Some(true) || !saving.is_empty() || ssh.is_some()).then_some(Ok(JobExtension::Metered));
     let is_exit_final = submission.retry.as_ref().is_some_and(|retry| retry.exit_is_final == Some(true));
     let exit = is_exit_final.then_some(Ok(JobExtension::ExitIsFinal));
     let factor = submission.max_price_factor.map(price_factor);
@@ -35,8 +37,9 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
         Ok(JobExtension::KeepWarmSecs(small(secs)))
     });
 
-    let simple =
-        [name, grace, attachments, env, secrets, metered, exit, factor, warm, map, size, stages].into_iter().flatten();
+    let simple = [name, grace, attachments, env, secrets, metered, exit, factor, warm, map, size, stages, ssh]
+        .into_iter()
+        .flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);
     let others = others.chain(super::trust::extensions(submission)?).chain(files::shared(submission)?);
     let others = others.chain(files::shared_uris(submission)?);

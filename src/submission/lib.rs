@@ -32,6 +32,7 @@ mod resources;
 mod serialized;
 pub mod settlement;
 pub mod spec_file;
+mod ssh;
 pub mod stages;
 mod trust;
 mod weights;
@@ -203,6 +204,7 @@ pub struct Submission {
     pub resumable: Option<bool>,
     #[serde(default, deserialize_with = "decode::object")]
     pub run: Option<RunDto>,
+    pub ssh: Option<ssh::SshDto>,
     /// Uploaded files that the job only reads. A name such as `model/part-1.bin` adds a file to the archive `model`.
     /// Needs feature level 4.
     #[schema(max_items = 512)]

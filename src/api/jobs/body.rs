@@ -180,6 +180,10 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     run: Option<RunDto>,
+    /// `allowed` or `required`. Absent if the job cannot be entered.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    ssh: Option<&'static str>,
     /// For a run that has ended: when the cluster removes its files. Absent if they are in the job itself, or gone.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, format = DateTime)]
@@ -380,6 +384,7 @@ impl JobBody {
             save_grace_secs: spec.save_grace_secs(),
             resumable: (!spec.is_resumable()).then_some(false),
             run: spec.run_labels().map(RunDto::of),
+            ssh: spec.ssh().map(ciro_domain::ssh::Ssh::as_str),
             keep_warm_secs: spec.keep_warm_secs(),
             model: spec.model().map(|request| request.name.clone()),
             env: spec.env().cloned(),

@@ -30,6 +30,12 @@ pub struct Args {
     /// follow the protocol in docs/reference/warm.md
     #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     keep_warm: Option<u64>,
+    /// Run only on a worker that allows SSH, and permit your client to enter the job with `ciro ssh`. Implies --metered
+    #[arg(long)]
+    ssh: bool,
+    /// As --ssh, but also run on workers that do not allow it
+    #[arg(long, conflicts_with = "ssh")]
+    allow_ssh: bool,
     /// Reserve this many cores, such as 0.5; for an image 1 by default
     #[arg(long, value_name = "CORES", value_parser = cores)]
     cpus: Option<f64>,
@@ -92,6 +98,8 @@ impl Args {
             ("image_defaults", self.image_defaults.then_some(json!(true))),
             ("entrypoint", self.entrypoint.as_deref().map(Value::from)),
             ("keep_warm_secs", self.keep_warm.map(Value::from)),
+            ("ssh", self.ssh.then_some(json!("required"))),
+            ("ssh", self.allow_ssh.then_some(json!("allowed"))),
             ("outputs", self.outputs.then_some(json!(true))),
         ];
         spec.extend(fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))));

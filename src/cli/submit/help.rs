@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// The long names of all options of a job, in the order in which `--help` shows them.
-const TOPICS: [(&str, &str); 12] = [
+const TOPICS: [(&str, &str); 13] = [
     ("What to run", "type image wasm wasm-sha256 spec"),
     ("Input", "file payload input-uri sha256 size"),
     ("Files and variables", "attach share exclude env secret"),
@@ -16,6 +16,7 @@ const TOPICS: [(&str, &str); 12] = [
     ("Price and payment", "max-price max-price-factor metered settlement confirmation client-address"),
     ("Time and retries", "timeout deadline priority max-attempts exit-is-final disconnect-grace"),
     ("Checkpoints", "save-every save-grace not-resumable resume-from"),
+    ("SSH", "ssh allow-ssh"),
     ("Checks of results", "check max-wrong check-budget check-with deliver-unchecked redundancy"),
     ("Pipelines", "after input-of output-of outputs-of allow-failed-parents"),
     ("Names and notification", "tag name idempotency-key callback"),

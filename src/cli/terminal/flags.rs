@@ -1,7 +1,7 @@
 //! The flags behind the fields of the API, so that an error names what the user has typed.
 
 /// The fields whose flag has another name.
-const RENAMED: [(&str, &str); 13] = [
+const RENAMED: [(&str, &str); 14] = [
     ("tags", "tag"),
     ("timeout_secs", "timeout"),
     ("disconnect_grace_secs", "disconnect-grace"),
@@ -9,6 +9,7 @@ const RENAMED: [(&str, &str); 13] = [
     ("save_grace_secs", "save-grace"),
     ("resumable", "not-resumable"),
     ("keep_warm_secs", "keep-warm"),
+    ("ssh", "allow-ssh"),
     ("ttl_secs", "expires"),
     ("callback_url", "callback"),
     ("required_frameworks", "framework"),

@@ -12,6 +12,7 @@ use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
 use ciro_domain::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
 use ciro_domain::project_run::{Labels, Unsaved};
 use ciro_domain::run::Run;
+use ciro_domain::ssh::Ssh;
 use ciro_domain::tokens::{Delivered, TokenPrices, Usage};
 use ciro_domain::{Command, Digest, Job, JobSpec, Price};
 use rand::Rng as _;
@@ -85,6 +86,9 @@ impl World {
             }
             if !allows_failure && spec.may_share_a_process() {
                 spec.set_extension(JobExtension::KeepWarmSecs(60));
+            }
+            if n % 4 != 0 && spec.may_permit_ssh() && spec.model().is_none() {
+                spec.set_extension(JobExtension::Ssh(Ssh::ALL[usize::from(n % 2 == 0)]));
             }
         }
         self.after(500, "saves and streams", Self::save_and_stream);

@@ -52,7 +52,7 @@ impl Skip {
             Some(R::Check) => Self::Checked,
             Some(R::Model) => Self::Model,
             Some(R::SaveEverySecs) => Self::Checkpoints,
-            Some(R::Workers | R::Shared | R::Secrets | R::Resources | R::GpuModel)
+            Some(R::Workers | R::Shared | R::Secrets | R::Resources | R::GpuModel | R::Ssh)
             | Some(R::MinCpuCores | R::MinRamGb | R::MinGpuMemoryGb | R::MinReputation | R::RequiredFrameworks)
             | Some(R::MinCuda | R::MinComputeCapability | R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
             | None => Self::Requirements,

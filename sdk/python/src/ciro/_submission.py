@@ -60,6 +60,7 @@ class CommonOptions(TypedDict, total=False):
     resume_from: JobId
     resumable: bool
     run: Mapping[str, str]
+    ssh: str
     after: JobId | Sequence[JobId] | None
     allow_failed_parents: bool
     env: Mapping[str, str | float]

@@ -49,6 +49,8 @@ pub(super) struct WorkerOffer<'a> {
     metered: bool,
     /// They take runs of this type.
     runs: bool,
+    /// Their owners allow SSH into jobs of this type.
+    ssh: bool,
     hourly_prices: OfferedPrices,
     /// What a bid has beside the hourly prices, without a price for the size of the input.
     #[schema(value_type = Option<String>)]
@@ -111,6 +113,7 @@ impl<'a> WorkerOffer<'a> {
             images,
             metered: self.metered && !has_only_fixed_price,
             runs: self.runs && (!images.is_empty() || has.has_feature(&checkpoints::feature_of(kind))),
+            ssh: has.allows_ssh(kind),
             fixed_price,
             checkpoint_bytes: terms.map(|terms| terms.checkpoint_bytes),
             max_run_secs: terms.map(|terms| terms.max_run_secs),

@@ -13,6 +13,7 @@ use crate::extension::{JobExtension, WorkerExtension};
 use crate::feature_level::{BILLS, PEOPLE, RUNS, Rule};
 use crate::files::{FileCommand, FileRef};
 use crate::project_run::{self, Labels, Unsaved};
+use crate::ssh::{self, Ssh};
 use crate::{Command, Digest, LogEntry, Price, State, fixtures};
 
 /// The client of [`fixtures::create_token`].
@@ -55,10 +56,14 @@ fn add_runs(command: &mut Command) {
                 let labels = Labels { project: "nets".to_owned(), command: "train".to_owned() };
                 submit.spec.set_extension(JobExtension::Run(labels.into()));
             }
+            if choice & 4 == 0 && submit.spec.may_permit_ssh() {
+                submit.spec.set_extension(JobExtension::Ssh(Ssh::ALL[usize::from(choice & 8 == 0)]));
+            }
         }
         Command::RegisterWorker { capabilities, .. } => {
             if let Some(WorkerExtension::Features(features)) = capabilities.extensions.first_mut() {
                 features.push(project_run::FEATURE.to_owned());
+                features.extend(capabilities.job_types.iter().map(|kind| ssh::feature_of(kind)));
             }
         }
         _ => {}

@@ -96,7 +96,8 @@ impl SimWorker {
     fn sell_by_the_hour(&mut self) {
         let common = [resources::FEATURE, metering::FEATURE, checkpoints::FEATURE, ciro_domain::project_run::FEATURE]
             .map(str::to_owned);
-        let of_types = self.terms.keys().map(|kind| checkpoints::feature_of(kind));
+        let of_types =
+            self.terms.keys().flat_map(|kind| [checkpoints::feature_of(kind), ciro_domain::ssh::feature_of(kind)]);
         let features = WorkerExtension::Features(common.into_iter().chain(of_types).collect());
         let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Features(_)));
         let models = combined::models(self.id.0[1].is_multiple_of(2));
