@@ -16,7 +16,7 @@ use super::agent_version;
 use super::gossip::{self, Topics};
 use super::pings;
 use super::shared::Shared;
-use super::streams::{self, Inbound, Protocols};
+use super::streams::{self, Inbound, Protocols, Purpose};
 use super::{Error, Footprint, Identity, Lane, Options, Role, gossip_filter};
 
 /// Connections to one peer. Two peers that dial each other at once get two.
@@ -58,7 +58,7 @@ pub(super) fn behaviour(
     registry: Option<&mut Registry>,
 ) -> Result<Behaviour, Error> {
     let network = &options.network;
-    let (names, served) = lanes(network, options.role)?;
+    let (names, served) = protocols(network, options.role)?;
     let me = identity.keypair().public().to_peer_id();
     let identify = identify::Config::new(network_protocol(network), identity.keypair().public())
         .with_agent_version(agent_version::with_process_id(rand::random()))
@@ -91,15 +91,18 @@ fn limits(total: u32) -> ConnectionLimits {
         .with_max_established_per_peer(Some(CONNECTIONS_PER_PEER))
 }
 
-/// The protocol names of all lanes, and those of the lanes that a node of this role serves.
-fn lanes(network: &str, role: Role) -> Result<(HashMap<Lane, StreamProtocol>, Protocols), Error> {
-    let mut names = HashMap::new();
+/// The protocol names of all lanes and of pipes, and those that a node of this role serves.
+fn protocols(network: &str, role: Role) -> Result<(HashMap<Purpose, StreamProtocol>, Protocols), Error> {
+    let mut names = HashMap::from([(Purpose::Pipe, protocol(format!("/ciro/{network}/pipe/1"))?)]);
     for lane in Lane::ALL {
-        names.insert(lane, protocol(format!("/ciro/{network}/{}/1", lane.name()))?);
+        names.insert(Purpose::Lane(lane), protocol(format!("/ciro/{network}/{}/1", lane.name()))?);
     }
-    let served =
-        names.iter().filter(|(lane, _)| role == Role::Coordinator || matches!(lane, Lane::Worker | Lane::Fetch));
-    let served: Vec<_> = served.map(|(lane, name)| (name.clone(), *lane)).collect();
+    let served = names.iter().filter(|(purpose, _)| match purpose {
+        Purpose::Lane(Lane::Worker | Lane::Fetch) => true,
+        Purpose::Lane(_) => role == Role::Coordinator,
+        Purpose::Pipe => role == Role::Worker,
+    });
+    let served: Vec<_> = served.map(|(purpose, name)| (name.clone(), *purpose)).collect();
     Ok((names, Arc::from(served)))
 }
 

@@ -23,6 +23,7 @@ use super::identity::to_libp2p;
 use super::inbound::{Acceptor, INBOX_QUEUE, Request, queues};
 use super::listen::bind;
 use super::outbound::Lanes;
+use super::pipe::{self, Incoming, Pipe, Pipes};
 use super::shared::Shared;
 use super::{
     Audience, Error, Footprint, Identity, Lane, Options, PeerView, Stats, Topic, addresses, process_probe, transports,
@@ -48,6 +49,7 @@ const ACCEPTED: usize = 1_024;
 pub struct Handle {
     shared: Arc<Shared>,
     lanes: Lanes,
+    pipes: Pipes,
     commands: mpsc::Sender<Command>,
     publishes: mpsc::Sender<Outgoing>,
     gossip: bool,
@@ -194,17 +196,20 @@ impl Parts {
         }
         bind(&mut self.event_loop, &plan.listen).await?;
         let (inbox, requests) = mpsc::channel(INBOX_QUEUE);
+        let pipes = Pipes::new(self.shared.clone(), self.commands.clone(), tasks.clone());
         let acceptor = Acceptor {
             shared: self.shared.clone(),
             commands: self.commands.clone(),
             tasks: tasks.clone(),
             queues: queues(tasks, inbox),
+            pipes: pipes.clone(),
             open: HashMap::new(),
         };
         tasks.spawn_until_stopped("mesh-accept", acceptor.run(self.accepted));
         tasks.spawn("mesh", self.event_loop.run(self.inputs, tasks.token().clone()));
         let handle = Handle {
             lanes: Lanes::new(self.shared.clone(), self.commands.clone(), tasks.clone()),
+            pipes,
             shared: self.shared,
             commands: self.commands,
             publishes: self.publishes,
@@ -231,6 +236,20 @@ impl Handle {
     /// [`Error::Timeout`] and [`Error::Lost`] if the outcome is unknown.
     pub async fn request(&self, peer: PeerId, lane: Lane, body: Bytes, timeout: Duration) -> Result<Bytes, Error> {
         self.lanes.request(peer, lane, body, timeout).await
+    }
+
+    /// Opens a pipe to a connected worker, which decides by `header`.
+    ///
+    /// # Errors
+    ///
+    /// The worker refuses, has too many pipes, or does not answer.
+    pub async fn open_pipe(&self, worker: PeerId, header: &[u8]) -> Result<Pipe, pipe::OpenError> {
+        self.pipes.open(worker, header).await
+    }
+
+    /// The pipes that this worker's coordinators open from now on. Without a receiver, none can be opened.
+    pub fn serve_pipes(&self) -> mpsc::Receiver<Incoming> {
+        self.pipes.serve()
     }
 
     /// Signs and publishes a message. When the queue is full, the caller drops the message or tries later.

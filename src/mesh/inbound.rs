@@ -26,8 +26,9 @@ use super::Lane;
 use super::counters::count;
 use super::event_loop::Command;
 use super::frame::{self, Head, Kind};
+use super::pipe::Pipes;
 use super::shared::Shared;
-use super::streams::Inbound;
+use super::streams::{Inbound, Purpose};
 use super::token_bucket::Bucket;
 
 /// Requests of one lane that wait for the reader of the inbox.
@@ -182,6 +183,7 @@ pub(super) struct Acceptor {
     pub commands: mpsc::Sender<Command>,
     pub tasks: Tasks,
     pub queues: Queues,
+    pub pipes: Pipes,
     /// Open streams, oldest first. A stream with a cancelled token has ended.
     pub open: HashMap<(PeerId, Lane), VecDeque<CancellationToken>>,
 }
@@ -193,14 +195,18 @@ impl Acceptor {
             if n.is_multiple_of(256) {
                 self.open.retain(|_, tokens| tokens.iter().any(|token| !token.is_cancelled()));
             }
-            let ended = self.register(inbound.peer, inbound.lane);
-            let Some(queue) = self.queues.get(&inbound.lane).cloned() else { continue };
+            let Purpose::Lane(lane) = inbound.purpose else {
+                self.pipes.admit(inbound.peer, inbound.stream);
+                continue;
+            };
+            let ended = self.register(inbound.peer, lane);
+            let Some(queue) = self.queues.get(&lane).cloned() else { continue };
             let server = Server {
                 shared: self.shared.clone(),
                 commands: self.commands.clone(),
                 queue,
                 peer: inbound.peer,
-                lane: inbound.lane,
+                lane,
             };
             self.tasks.spawn_until_stopped("mesh-stream", server.run(inbound.stream, ended));
         }

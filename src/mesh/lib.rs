@@ -2,6 +2,7 @@
 //!
 //! [`Handle::request`] sends a request to one peer and returns the answer. Peers are authenticated by peer id, and each
 //! lane has its own persistent stream. [`Handle::publish`] sends gossip: signed, of limited size, and possibly lost.
+//! [`Handle::open_pipe`] opens a stream of bytes to a worker.
 //!
 //! Requests bypass the swarm's event loop, so Raft never queues behind gossip. Inbound requests and gossip are read
 //! from [`Inbox`]. Every queue is bounded; the constant that sets the bound says what happens when the queue is full.
@@ -26,6 +27,7 @@ mod learn_network;
 mod listen;
 mod outbound;
 mod pings;
+pub mod pipe;
 mod process_probe;
 mod progress;
 mod rate_limit;

@@ -33,7 +33,7 @@ use super::event_loop::Command;
 use super::frame::{self, Kind};
 use super::progress::Progress;
 use super::shared::Shared;
-use super::streams::{Open, OpenError};
+use super::streams::{Open, OpenError, Purpose};
 use super::{Error, Lane};
 
 /// Requests that wait on one lane to one peer. When the queue is full, the caller waits.
@@ -235,7 +235,7 @@ impl Task {
 
     async fn open(&self) -> Result<Stream, OpenError> {
         let (reply, opened) = oneshot::channel();
-        let open = Command::Open(Open { peer: self.peer, lane: self.lane, reply });
+        let open = Command::Open(Open { peer: self.peer, purpose: Purpose::Lane(self.lane), reply });
         let attempt = async {
             self.lanes.commands.send(open).await.map_err(|_| OpenError::NotConnected)?;
             opened.await.unwrap_or(Err(OpenError::Broken))

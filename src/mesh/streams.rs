@@ -1,4 +1,4 @@
-//! Raw streams for the lanes: a libp2p behaviour that opens streams on demand and passes on those that peers open.
+//! Raw streams for lanes and pipes: a libp2p behaviour that opens them on demand and passes on those that peers open.
 //!
 //! Differences from `libp2p-stream`: a stream is opened on the newest connection to the peer (an older one may be dead
 //! without notice), inbound streams wait in a queue instead of in one slot, opening a stream to a peer that is not
@@ -32,10 +32,17 @@ use super::identity::{from_libp2p, to_libp2p};
 /// Negotiating a stream takes one round trip. This is the limit on the slowest link; callers give up earlier.
 const NEGOTIATION: Duration = Duration::from_secs(15);
 
+/// What a stream is for. Each purpose has a protocol of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Purpose {
+    Lane(Lane),
+    Pipe,
+}
+
 /// A stream that a peer opened.
 pub(super) struct Inbound {
     pub peer: PeerId,
-    pub lane: Lane,
+    pub purpose: Purpose,
     pub stream: Stream,
 }
 
@@ -43,7 +50,7 @@ pub(super) struct Inbound {
 #[derive(Debug)]
 pub(super) struct Open {
     pub peer: PeerId,
-    pub lane: Lane,
+    pub purpose: Purpose,
     pub reply: Opened,
 }
 
@@ -52,16 +59,16 @@ pub(super) type Opened = oneshot::Sender<Result<Stream, OpenError>>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OpenError {
     NotConnected,
-    /// The peer does not serve this lane.
+    /// The peer does not serve this protocol.
     Unsupported,
     Broken,
 }
 
-/// The protocol name of each lane that this node serves.
-pub(super) type Protocols = Arc<[(StreamProtocol, Lane)]>;
+/// The protocol name of each purpose that this node serves.
+pub(super) type Protocols = Arc<[(StreamProtocol, Purpose)]>;
 
 pub(super) struct Behaviour {
-    names: HashMap<Lane, StreamProtocol>,
+    names: HashMap<Purpose, StreamProtocol>,
     served: Protocols,
     accepted: mpsc::Sender<Inbound>,
     connections: HashMap<PeerId, Vec<ConnectionId>>,
@@ -76,7 +83,7 @@ pub(super) struct Ask {
 }
 
 impl Behaviour {
-    pub fn new(names: HashMap<Lane, StreamProtocol>, served: Protocols, accepted: mpsc::Sender<Inbound>) -> Self {
+    pub fn new(names: HashMap<Purpose, StreamProtocol>, served: Protocols, accepted: mpsc::Sender<Inbound>) -> Self {
         Self { names, served, accepted, connections: HashMap::new(), events: VecDeque::new() }
     }
 
@@ -84,7 +91,7 @@ impl Behaviour {
     /// without an answer.
     pub fn open(&mut self, open: Open) {
         let newest = self.connections.get(&open.peer).and_then(|connections| connections.last());
-        let (Some(connection), Some(protocol)) = (newest, self.names.get(&open.lane)) else {
+        let (Some(connection), Some(protocol)) = (newest, self.names.get(&open.purpose)) else {
             let _ = open.reply.send(Err(OpenError::NotConnected));
             return;
         };
@@ -168,9 +175,9 @@ pub(super) struct Handler {
 
 impl Handler {
     fn accept(&self, stream: Stream, protocol: &StreamProtocol) {
-        let Some((_, lane)) = self.served.iter().find(|(name, _)| name == protocol) else { return };
-        if self.accepted.try_send(Inbound { peer: self.peer, lane: *lane, stream }).is_err() {
-            debug!(peer = %self.peer, lane = lane.name(), "inbound stream dropped: too many wait");
+        let Some((_, purpose)) = self.served.iter().find(|(name, _)| name == protocol) else { return };
+        if self.accepted.try_send(Inbound { peer: self.peer, purpose: *purpose, stream }).is_err() {
+            debug!(peer = %self.peer, ?purpose, "inbound stream dropped: too many wait");
         }
     }
 }

@@ -1,0 +1,1 @@
+//! Tests of credits and frames, without a network.
