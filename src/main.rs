@@ -14,7 +14,9 @@ fn main() -> std::process::ExitCode {
     if std::env::args_os().next().is_some_and(|name| std::path::Path::new(&name).ends_with("ciro-sh")) {
         return ciro_cli::shell::main();
     }
-    if is_named_worker() { ciro_cli::worker_program::main() } else { ciro_cli::main() }
+    // In a container, the file that runs is the loader.
+    let is_worker = is_named_worker() || ciro_cli::worker_program::is_ssh_server();
+    if is_worker { ciro_cli::worker_program::main() } else { ciro_cli::main() }
 }
 
 /// Reads the name of the file, not the first argument: the worker starts itself as `/proc/self/exe`. Linux appends

@@ -21,6 +21,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
 use ciro_base::{operator_files, telemetry};
+pub use ciro_ssh::is_asked_for as is_ssh_server;
 use ciro_worker::config::args::{Args, Command};
 use ciro_worker::config::{EXAMPLE, File, Layered, LogFormat};
 use ciro_worker::simulate::{self, SimulationConfig};
@@ -43,6 +44,9 @@ const SECOND_SIGNAL: u8 = 130;
 const FILES: u64 = 16_384;
 
 pub fn main() -> ExitCode {
+    if is_ssh_server() {
+        return ciro_ssh::main();
+    }
     let args = Args::try_parse().unwrap_or_else(|error| crate::connection::pasted::without_invitation(error).exit());
     let done = match &args.command {
         Some(Command::Join(join)) => Ok(exit_code(join::run(&args, join))),
