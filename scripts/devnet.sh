@@ -241,19 +241,20 @@ container_engine() {
 
 # Python functions and the lines of ciro-sh run with this machine's programs. That is no sandbox: a client can do all that this user can.
 allow_functions() {
-  printf '\n[jobs.ciro_sh]\ncommand = ["sh", "{input}", "{files}", "{outputs}"]\n' >>"$RUN/worker.toml"
+  printf '\n[jobs.ciro_sh]\ncommand = ["sh", "{input}", "{files}", "{outputs}"]\nssh = true\n' >>"$RUN/worker.toml"
   python3 - >>"$RUN/worker.toml" <<'PYTHON'
 import json, os, sys
 command = [os.path.realpath(sys.executable), "-S", "{files}/.ciro-packages/ciro_runner.py", "{files}", "{outputs}"]
 print("\n[jobs.python%d_%d]" % sys.version_info[:2], "command = " + json.dumps(command), sep="\n")
 print('env = { PYTHONHASHSEED = "0" }', 'client_secrets = ["FUNCTION_SECRETS"]', "checkpoints = true", "keep_warm = true", sep="\n")
+print("ssh = true")
 PYTHON
 }
 
 # allow_images ENGINE. The images are the developer's own, so an engine without limits will do.
 allow_images() {
   sed -i "s/^engine = .*/engine = [\"$1\"]/; s/^accept_missing_limits = .*/accept_missing_limits = true/" "$RUN/worker.toml"
-  printf '\n[jobs.container]\nimages = ["localhost/", "docker.io/", "ghcr.io/", "quay.io/"]\n' >>"$RUN/worker.toml"
+  printf '\n[jobs.container]\nimages = ["localhost/", "docker.io/", "ghcr.io/", "quay.io/"]\nssh = true\n' >>"$RUN/worker.toml"
   say "the workers run images with $1: ciro-coordinator job run --image busybox -- echo hello"
 }
 

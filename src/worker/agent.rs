@@ -9,6 +9,7 @@ mod coordinator_gossip;
 mod coordinator_requests;
 mod pay;
 mod room;
+mod ssh;
 mod terms;
 
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ use ciro_base::wire::proto::mesh::v1::{Announcement, Register, SharedKey};
 use ciro_base::{clock, telemetry, wire};
 use ciro_domain::PeerId;
 use ciro_domain::currency::Currency;
+use ciro_mesh::pipe::Incoming;
 use ciro_mesh::{Gossip, Handle, Inbox, Lane, Request, Topic};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
@@ -100,15 +102,16 @@ pub(super) struct Agent {
 /// The queues and the timer that the agent reads.
 pub(super) struct AgentInputs {
     inbox: Inbox,
+    pipes: mpsc::Receiver<Incoming>,
     done: mpsc::Receiver<Done>,
     tick: tokio::time::Interval,
 }
 
 impl AgentInputs {
-    pub fn new(inbox: Inbox, done: mpsc::Receiver<Done>, tick: Duration) -> Self {
+    pub fn new(inbox: Inbox, pipes: mpsc::Receiver<Incoming>, done: mpsc::Receiver<Done>, tick: Duration) -> Self {
         let mut tick = tokio::time::interval(tick);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        Self { inbox, done, tick }
+        Self { inbox, pipes, done, tick }
     }
 }
 
@@ -156,6 +159,7 @@ impl Agent {
         tokio::select! {
             Some(request) = inputs.inbox.requests.recv() => self.answer(request),
             Some(gossip) = inputs.inbox.gossip.recv() => self.on_gossip(gossip, &mut inputs.inbox),
+            Some(pipe) = inputs.pipes.recv() => self.on_pipe(pipe),
             Some(done) = inputs.done.recv() => self.finish(done),
             () = tick => self.on_tick(),
         }
@@ -298,6 +302,7 @@ impl Agent {
     fn finish(&mut self, done: Done) {
         let running = self.parts.monitor.activity.lock().running.remove(&done.key);
         running.into_iter().for_each(|running| self.count_pay(running, &done));
+        self.end_forbidden_pipes();
         self.parts.running_attempts.finish(done.key);
         self.pool.release(done.key);
         self.disk_room.release(done.key);
@@ -328,6 +333,7 @@ impl Agent {
         self.follow_kept_processes();
         self.follow_disk();
         self.follow_reload();
+        self.end_forbidden_pipes();
         self.redial(now);
         self.offer_new_cards();
         self.declare_image_gpus();

@@ -302,6 +302,9 @@ pub struct Job {
     /// The command has no sandbox and runs what clients send, so it takes only jobs of known clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub runs_client_code: bool,
+    /// Clients may enter their running jobs of this type.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ssh: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permanent_exit_codes: Vec<i32>,
     #[serde(skip_serializing_if = "Option::is_none")]

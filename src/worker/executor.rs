@@ -13,8 +13,8 @@
 
 mod background;
 mod container;
+mod entrance;
 mod environment;
-
 mod extras;
 mod http;
 mod job_processes;
@@ -37,6 +37,7 @@ mod workspace;
 
 pub(crate) use container::tree_bytes;
 pub use container::{ContainerType, Engine, EngineSettings, FIRST_PROBE, Images, session_directory};
+pub use entrance::{Entrance, SshServer};
 pub use extras::{ClientVariables, Extras};
 pub use http::{ModelRules, Offer, Served, Server};
 pub use output::OutputPolicy;
@@ -89,6 +90,11 @@ impl Attempt {
     /// The time between SIGTERM and SIGKILL, if the job may still save. `usual` is that of its type.
     fn grace_to_save(&self, usual: Duration) -> Duration {
         usual.max(self.extras.save_grace)
+    }
+
+    /// The job's name, or else its id.
+    fn label(&self) -> String {
+        self.extras.name.clone().unwrap_or_else(|| self.key.0.to_string())
     }
 
     /// Adds a line of the worker to the job's log.

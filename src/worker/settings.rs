@@ -8,6 +8,7 @@ mod limits;
 mod owner;
 mod reload;
 mod servers;
+mod ssh;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -160,6 +161,7 @@ impl Settings {
             file: file.clone().into(),
             args: None,
         };
+        settings.declare_ssh(file);
         settings.set_prices(None);
         Ok(settings)
     }
@@ -367,6 +369,7 @@ fn job_type_config(
     range(layered, &format!("jobs.{kind}.max_input_bytes"), max_input_bytes, 0..=INPUT_MAX)?;
     range(layered, &format!("jobs.{kind}.max_output_bytes"), max_output_bytes, 0..=layered.file.outputs.store_bytes)?;
     client_inputs::check(layered, kind, job)?;
+    ssh::check(layered, kind, job)?;
     let server = servers::of(layered, kind, job)?;
     let action = match (job.builtin, server, job.command.split_first(), engine.filter(|_| !job.images.is_empty())) {
         (Some(Builtin::Noop), None, None, None) => Action::Noop,

@@ -395,6 +395,7 @@ impl Resources {
             self.monitor.started_parts.get_or_init(|| (cleaner, Arc::clone(&attempt_runner)));
         }
         let registered = registration.subscribe();
+        let agent_inputs = AgentInputs::new(inbox, mesh.serve_pipes(), ended, settings.tick);
         let parts = Parts {
             monitor: self.monitor,
             heartbeats,
@@ -411,7 +412,7 @@ impl Resources {
             tasks: tasks.clone(),
         };
         let (leave, grace) = (settings.leave, settings.shutdown_grace);
-        let (agent_inputs, agent) = (AgentInputs::new(inbox, ended, settings.tick), Agent::new(settings, parts));
+        let agent = Agent::new(settings, parts);
         RunningWorker { agent, agent_inputs, coordinator_client, registration: registered, leave, grace }
     }
 }

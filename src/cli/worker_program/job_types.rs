@@ -1,4 +1,6 @@
-//! The question of `setup` about job types. A container engine is tried only if a chosen type needs one.
+//! The questions of `setup` about job types. A container engine is tried only if a chosen type needs one.
+
+use std::io::IsTerminal as _;
 
 use ciro_worker::Settings;
 use ciro_worker::config::EXAMPLE;
@@ -7,7 +9,7 @@ use ciro_worker::owner::survey;
 use tokio::runtime::Runtime;
 use toml::{Table, Value, toml};
 
-use super::questions::{Draft, Interview, list};
+use super::questions::{Draft, Interview, is_yes, list};
 use super::{client_code, ollama, service};
 use crate::error::{Failure, printable};
 use crate::terminal::output::say;
@@ -70,6 +72,29 @@ pub(super) fn ask(
             Ok(engine)
         },
     )
+}
+
+/// Asks only a person at a terminal, since a script's spare answer must not allow it.
+pub(super) fn ask_ssh(interview: &mut Interview, flags: &Setup) -> Result<(), Failure> {
+    let has_such_types = with_client_code(&mut interview.draft).next().is_some();
+    let question = "Let clients open a shell (SSH) in their own jobs, with the rights of those jobs?";
+    interview.skipping(!has_such_types || !std::io::stdin().is_terminal(), |interview| {
+        interview.ask(question, ("--ssh", &flags.ssh), "no", |draft, answer| {
+            match is_yes(answer)? {
+                true if !has_such_types => return Err("it needs the job type container, or --run-here".to_owned()),
+                true => with_client_code(draft).for_each(|job_type| drop(job_type.insert("ssh".into(), true.into()))),
+                false => {}
+            }
+            Ok(())
+        })
+    })
+}
+
+/// The job types that run clients' code.
+fn with_client_code(draft: &mut Draft) -> impl Iterator<Item = &mut Table> {
+    let all = draft.0.get_mut("jobs").and_then(Value::as_table_mut).into_iter().flat_map(Table::iter_mut);
+    let all = all.filter_map(|(_, job_type)| job_type.as_table_mut());
+    all.filter(|job_type| job_type.contains_key("images") || job_type.contains_key("runs_client_code"))
 }
 
 /// Docker's socket is as powerful as root, so a worker that runs clients' code without a sandbox must not have it.

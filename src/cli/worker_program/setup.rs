@@ -103,6 +103,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     ask_disk(&mut interview, flags, &data_dir)?;
     ask_downloads(&mut interview, flags)?;
     ollama::ask(&mut interview, flags, &market, skips_money, &runtime)?;
+    job_types::ask_ssh(&mut interview, flags)?;
     let settings = interview.draft.check().map_err(Failure::usage)?;
     if cluster.needs_invitation && settings.invitation.is_none() {
         say(

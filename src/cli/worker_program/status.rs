@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ciro_worker::owner::status::{ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, Market, NextPayout, Status};
+use ciro_worker::owner::status::{
+    ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, Market, NextPayout, SshConnection, Status,
+};
 
 use indicatif::HumanBytes;
 
@@ -20,6 +22,7 @@ pub(super) fn rows(status: &Status) -> Vec<Vec<String>> {
         ("State", vec![state(status)]),
         ("Why no jobs", causes(status)),
         ("Running", running(status)),
+        ("SSH", status.ssh.iter().map(connection).collect()),
         ("Kept warm", status.kept.iter().take(ITEMS_MAX).map(kept).collect()),
         ("Reputation", reputation(status).into_iter().collect()),
         ("Earnings", earnings(status)),
@@ -88,6 +91,11 @@ fn running(status: &Status) -> Vec<String> {
         lines.push(format!("{} {}, {}, for {limit}{price}{unsettled}", job.id, job.r#type, duration(job.running_secs)));
     }
     lines
+}
+
+fn connection(open: &SshConnection) -> String {
+    let client = open.client.as_deref().unwrap_or("a client without a token");
+    format!("{client} is in job {}, connected {} ago", open.job, duration(open.open_secs))
 }
 
 fn kept(process: &KeptProcess) -> String {

@@ -51,7 +51,7 @@ impl Agent {
     /// Takes the prices and hours of a configuration that the owner has reloaded.
     pub(super) fn follow_reload(&mut self) {
         let Some(new) = self.parts.monitor.reloaded.lock().take() else { return };
-        self.settings.take_prices_and_hours(new);
+        self.settings.take_reloaded(new);
         self.pool.sells_gpus = self.settings.price_list.sells_gpus();
         self.declare_prices();
     }

@@ -74,7 +74,9 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let (payment, disk) = (assignment.payment.clone().unwrap_or_default(), assignment.disk.clone());
     let turn = Turn { client: payment.client.clone(), priority: assignment.priority };
     let pays_as_declared = wire::pays_as_declared(&assignment, &agent.settings.capabilities);
+    let permits_ssh = assignment.permits_ssh;
     let mut work = parse(assignment).ok_or("malformed")?;
+    work.extras.entrance = (permits_ssh && agent.settings.capabilities.allows_ssh(&work.kind)).then(Default::default);
     work.extras.share = agent.parts.monitor.share.clone();
     let key @ (job, attempt) = work.key;
     let now = clock::instant();
@@ -128,9 +130,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
             }
             agent.disk_room.hold(key, disk);
             agent.follow_disk();
-            let (saves, cards) = (work.extras.save_every.is_some(), work.extras.grant.cards.clone());
-            let running = Running { kind: work.kind.clone(), price, payment, saves, cards, since: now };
-            agent.parts.monitor.activity.lock().note_win(key, running);
+            agent.parts.monitor.activity.lock().note_win(key, Running::new(&work, price, payment, permits_ssh, now));
             let attempt_runner = agent.parts.attempt_runner.clone();
             let claim = attempt_runner.slots.claim(turn, must_wait.then_some(wait), short_for.unwrap_or_default());
             agent.parts.tasks.spawn("attempt", async move { attempt_runner.run(work, claim, stop).await });

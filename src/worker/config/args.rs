@@ -167,7 +167,7 @@ pub enum Command {
     },
     /// Take jobs again after `pause` or `stop --when-idle`
     Resume,
-    /// Take new prices and hours from the configuration, without ending a job
+    /// Take new prices, hours and `ssh` from the configuration, without ending a job
     Reload,
     /// Remove cached files, pulled images, and outputs that the cluster has. Running jobs keep what they need
     ClearCache,
@@ -288,6 +288,9 @@ pub struct Setup {
     /// yes: download the files of jobs from public https addresses that clients name; by default no
     #[arg(long, value_name = "yes|no")]
     pub downloads: Option<String>,
+    /// yes: let clients open a shell in their own jobs, for the types that run their code anyway; by default no
+    #[arg(long, value_name = "yes|no")]
+    pub ssh: Option<String>,
     /// As root: configure and start the package's service, which has its own account, and try each job type
     #[arg(long)]
     pub service: bool,

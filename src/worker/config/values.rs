@@ -21,6 +21,7 @@ pub(super) fn model() -> Value {
     let texts = BTreeMap::from([(ANY.to_owned(), text.clone())]);
     let job = Job {
         runs_client_code: true,
+        ssh: true,
         command: vec![text.clone()],
         builtin: Some(Builtin::Noop),
         http: Some(Http {

@@ -113,7 +113,7 @@ impl Background<'_> {
     }
 
     async fn sample(&mut self, before: &[Seen]) -> Vec<Seen> {
-        let live = self.processes.scan().await;
+        let live = self.processes.scan_without_guests().await;
         if live.is_empty() {
             return Vec::new();
         }

@@ -1,7 +1,8 @@
 //! Runs a client's image with podman or docker.
 //!
 //! The steps are `pull` if necessary, `create`, `start --attach`, and always `rm --force`. Separate steps tell an error
-//! of the engine from an exit code of the job. Of the host, the container gets only directories of its attempt.
+//! of the engine from an exit code of the job. Of the host, the container gets only directories of its attempt,
+//! and the server for [`ssh`].
 //!
 //! Invariants
 //!
@@ -21,6 +22,7 @@ mod pause;
 mod pull;
 mod readiness;
 mod spool;
+mod ssh;
 mod trial;
 mod usage;
 mod writable;
@@ -261,9 +263,11 @@ impl<'a> Run<'a> {
         let (engine, killed_before) = (&self.job_type.engine, cgroup::killed_on_machine());
         let (mut attached, mut exit_code) = (None, None);
         let mut saver = Saver::begin(self.work, self.place, outputs(self.place)).await;
+        let copy = &ssh::copy_for(self.work, engine).await;
+        let door = ssh::Door { engine, info: &self.ready.info, name: &self.name, work: self.work, image, copy };
         let run = async {
             let mut usage = Usage::before_start(&engine.settings, written(self.place)).await;
-            usage.container_id = self.create(image, writable, usage.max_disk_bytes).await?;
+            usage.container_id = self.create(image, writable, usage.max_disk_bytes, copy.as_deref().ok()).await?;
             let attached = attached.insert(self.start().map_err(|error| start_failure(error.to_string()))?);
             let mut freezer = pause::Freezer { engine, container_id: usage.container_id.clone() };
             let until_end = async {
@@ -272,6 +276,7 @@ impl<'a> Run<'a> {
                     failure = usage.until_exceeded() => RunEnd::Failed(failure),
                     () = tokio::time::sleep(self.work.timeout) => RunEnd::TimedOut,
                     cause = stopped => RunEnd::Stopped(cause),
+                    never = door.open_on_demand() => never,
                 }
             };
             let end = saver.during(&mut freezer, until_end).await;
@@ -328,7 +333,13 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the container's id.
-    async fn create(&self, image: &images::Image, writable: &Writable, max_disk_bytes: u64) -> Result<String, Failure> {
+    async fn create(
+        &self,
+        image: &images::Image,
+        writable: &Writable,
+        max_disk_bytes: u64,
+        ssh_copy: Option<&Path>,
+    ) -> Result<String, Failure> {
         let Self { job_type, container, work, name, place, .. } = self;
         let secrets_file = place.scratch("secrets");
         if !work.extras.secrets.is_empty() {
@@ -347,6 +358,7 @@ impl<'a> Run<'a> {
             mounted: &mounted(place),
             secrets_file: &secrets_file,
             max_disk_bytes,
+            ssh_copy,
         };
         let created = job_type.engine.create(name, creation.arguments()).await;
         // Otherwise it goes with the attempt's directory.

@@ -71,6 +71,8 @@ pub struct Extras {
     pub takes_small_parts: bool,
     /// See [`project_run`].
     pub is_run: bool,
+    /// Set if the job may be entered by SSH.
+    pub entrance: Option<Arc<super::Entrance>>,
     /// The leader's words on the checkpoint, for the job's log.
     pub checkpoint_notes: Vec<String>,
     /// The checkpoint to start from, and its bytes from their download until they are unpacked.

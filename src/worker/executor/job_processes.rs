@@ -4,12 +4,15 @@
 //! attempt, or if its environment has the attempt's mark. Once found, it stays known. So only a process that has left
 //! group and session, has lost its parent, and has replaced its environment is missed.
 //!
+//! SSH servers have the mark too. They and their descendants are *guests*.
+//!
 //! Most commands are short and leave nothing behind. A scan therefore reads only the processes that are known, and the
 //! ids that the kernel has given out since the last scan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -18,6 +21,7 @@ use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use tokio::time::{sleep, timeout};
 
+use super::entrance::Entrance;
 use super::pausable::Pausable;
 use super::procfs::{self, Stat};
 use super::progress;
@@ -34,6 +38,9 @@ const PASSES_MAX: usize = 4;
 /// Interval of scans while processes end.
 const END_POLL: Duration = Duration::from_millis(10);
 
+/// Interval of scans while processes stop. Each generation takes one.
+const STOP_POLL: Duration = Duration::from_millis(2);
+
 /// How long processes may take to end after SIGKILL. One that waits for a lost disk never does.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
 
@@ -49,30 +56,58 @@ pub(super) struct JobProcesses {
     command: Stat,
     /// The id of the command, its group and its session. `None` once another process could get that id.
     leader: Option<i32>,
-    /// The live processes at the last scan. A live process is the only source of new ones, so empty is final.
+    /// The live processes at the last scan. Only they and the entrance can start new ones.
     live: Vec<Stat>,
     newest_pid: Option<i32>,
     scanned_at: Instant,
+    entrance: Option<Arc<Entrance>>,
+    /// The servers that it had started before the last scan.
+    servers: u64,
+    /// The processes that were stopped before the current pause, as by Ctrl-Z. They stay so.
+    suspended: Vec<i32>,
 }
 
 impl JobProcesses {
     /// For a command that was just started in `directory`, and was not waited for yet.
-    pub fn of_command(pid: i32, directory: &Path) -> Option<Self> {
+    pub fn of_command(pid: i32, directory: &Path, entrance: Option<Arc<Entrance>>) -> Option<Self> {
         let (command, scanned_at) = (procfs::stat(pid)?, clock::instant());
         let mark = mark(directory);
-        Some(Self { mark, command, leader: Some(pid), live: vec![command], newest_pid: Some(pid), scanned_at })
+        Some(Self {
+            mark,
+            command,
+            leader: Some(pid),
+            live: vec![command],
+            newest_pid: Some(pid),
+            scanned_at,
+            entrance,
+            servers: 0,
+            suspended: vec![],
+        })
     }
 
     /// The processes that are alive now.
     pub async fn scan(&mut self) -> Vec<Stat> {
-        if !self.live.is_empty() {
-            let before = self.clone();
+        let servers = self.entrance.as_ref().map_or(0, |entrance| entrance.servers());
+        if !self.live.is_empty() || servers != self.servers {
+            let before = Self { servers, ..self.clone() };
             // Fails only while the worker exits.
             if let Ok(scanned) = Tasks::new().spawn_blocking(move || before.scanned()).await {
                 *self = scanned;
             }
         }
         self.live.clone()
+    }
+
+    /// The live processes that come from the command.
+    pub async fn scan_without_guests(&mut self) -> Vec<Stat> {
+        let mut live = self.scan().await;
+        if self.servers > 0 {
+            let mark = format!("{}={}", ciro_ssh::GUEST.0, ciro_ssh::GUEST.1);
+            let marked = those(&live, move |pid| procfs::has_variable(pid, mark.as_bytes())).await;
+            let all = live.clone();
+            live.retain(|process| !line_of(process, &all).any(|it| marked.contains(&it.pid)));
+        }
+        live
     }
 
     /// Sends SIGTERM to all processes, and SIGKILL to those that still run after `grace`. Returns whether there were any.
@@ -129,6 +164,9 @@ impl JobProcesses {
     }
 
     /// Returns when a scan finds only processes that had stopped before it began.
+    ///
+    /// A parent stops before its children, and continues after them. Otherwise a shell would see its program stop, and
+    /// put it into the background.
     async fn stop_all(&mut self) -> Vec<i32> {
         let mut stopped = Vec::new();
         loop {
@@ -136,10 +174,11 @@ impl JobProcesses {
             if live.iter().all(|process| stopped.contains(&process.pid)) {
                 return stopped;
             }
-            self.signal_all(&live, Signal::SIGSTOP);
-            sleep(END_POLL).await;
-            let find = move || live.iter().map(|process| process.pid).filter(|pid| procfs::is_stopped(*pid)).collect();
-            stopped = Tasks::new().spawn_blocking(find).await.unwrap_or_default();
+            let running: Vec<&Stat> = live.iter().filter(|process| !stopped.contains(&process.pid)).collect();
+            let is_next = |process: &&&Stat| running.iter().all(|other| other.pid != process.parent);
+            running.iter().filter(is_next).for_each(|process| signal(process, Signal::SIGSTOP));
+            sleep(STOP_POLL).await;
+            stopped = those(&live, procfs::is_stopped).await;
         }
     }
 
@@ -199,7 +238,10 @@ impl JobProcesses {
     fn members(&self, young: &BTreeMap<i32, Stat>, known: &[Stat]) -> Vec<Stat> {
         let worker = Pid::this().as_raw();
         // The commands of other attempts and their groups are the most of them, and need no look at the environment.
-        let is_other_attempt = |process: &Stat| young.get(&process.group).is_some_and(|leader| leader.parent == worker);
+        // A server looks like them.
+        let is_other_attempt = |process: &Stat| {
+            self.servers == 0 && young.get(&process.group).is_some_and(|leader| leader.parent == worker)
+        };
         let belongs = |process: &&Stat| {
             known.iter().chain(&self.live).any(|known| is_same(known, process))
                 || self.leader.is_some_and(|id| process.group == id || process.session == id)
@@ -216,6 +258,7 @@ impl JobProcesses {
 impl Pausable for JobProcesses {
     /// A process may wait for a slow disk, or for its stopped child after `vfork`. So each try waits longer.
     async fn pause(&mut self) -> Result<Vec<i32>, String> {
+        self.suspended = those(&self.scan().await, procfs::is_stopped).await;
         for limit_ms in [200, 1_000, 5_000, 30_000] {
             if let Ok(pids) = timeout(Duration::from_millis(limit_ms), self.stop_all()).await {
                 return Ok(pids);
@@ -228,8 +271,21 @@ impl Pausable for JobProcesses {
 
     async fn resume(&mut self) {
         let live = self.scan().await;
-        self.signal_all(&live, Signal::SIGCONT);
+        let mut paused: Vec<&Stat> = live.iter().filter(|process| !self.suspended.contains(&process.pid)).collect();
+        paused.sort_by_cached_key(|process| line_of(process, &live).count());
+        paused.into_iter().rev().for_each(|process| signal(process, Signal::SIGCONT));
     }
+}
+
+/// The ids of the processes that pass a test which blocks.
+async fn those(processes: &[Stat], test: impl Fn(i32) -> bool + Send + 'static) -> Vec<i32> {
+    let pids: Vec<i32> = processes.iter().map(|process| process.pid).collect();
+    Tasks::new().spawn_blocking(move || pids.into_iter().filter(|pid| test(*pid)).collect()).await.unwrap_or_default()
+}
+
+/// A process and its ancestors among `all`.
+fn line_of<'a>(process: &'a Stat, all: &'a [Stat]) -> impl Iterator<Item = &'a Stat> {
+    std::iter::successors(Some(process), |child| all.iter().find(|it| it.pid == child.parent)).take(all.len())
 }
 
 pub(super) fn is_same(one: &Stat, other: &Stat) -> bool {

@@ -20,14 +20,13 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio::sync::oneshot;
 
 use super::background::{Background, Incomplete, QUIET};
-use super::environment;
 use super::extras::{self, ClientVariables};
 use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
 use super::saver::{Saver, saves_after_exit};
 use super::workspace::{AttemptDir, GroupNote};
-use super::{Attempt, AttemptResult, Failure, FailureScope, progress};
+use super::{Attempt, AttemptResult, Failure, FailureScope, entrance, environment, progress};
 use crate::attempts::running_attempts::Cause;
 use crate::files::job_logs::{AttemptLog, Stream};
 use crate::machine::gpu;
@@ -271,7 +270,9 @@ fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Resu
     if !rlimits::is_wrapped(&program.arguments) {
         command.process_group(0);
     }
-    command.envs(environment::of_input(work)).spawn()
+    let child = command.envs(environment::of_input(work)).spawn()?;
+    entrance::command::open(work, command.as_std(), &place.directory);
+    Ok(child)
 }
 
 /// Returns the command, its id, and its processes.
@@ -285,7 +286,7 @@ pub(super) fn start(
         failure("spawn", exec_error::describe(&program.path, &error))
     })?;
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
-    let processes = JobProcesses::of_command(pid, &place.directory);
+    let processes = JobProcesses::of_command(pid, &place.directory, work.extras.entrance.clone());
     Ok((child, pid, processes.ok_or_else(|| Failure::of_worker("wait", "the command's process is not in /proc"))?))
 }
 

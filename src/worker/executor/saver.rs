@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
+use super::entrance::Guarded;
 use super::pausable::Pausable;
 use super::workspace::AttemptDir;
 use super::{Attempt, procfs};
@@ -126,11 +127,14 @@ impl<'a> Saver<'a> {
         saver
     }
 
-    /// Saves at the job's interval until `run` ends.
+    /// Saves at the job's interval until `run` ends. After that, nobody enters the job.
     pub async fn during<T>(&mut self, job: &mut impl Pausable, run: impl Future<Output = T>) -> T {
-        let run = pin!(run);
-        let Some(every) = self.work.extras.save_every else { return run.await };
-        let Err(end) = self.save_until_end(job, every, run).await;
+        let (run, entrance) = (pin!(run), self.work.extras.entrance.as_deref());
+        let Err(end) = match self.work.extras.save_every {
+            Some(every) => self.save_until_end(&mut Guarded::new(job, entrance), every, run).await,
+            None => Err(run.await),
+        };
+        entrance.inspect(|entrance| entrance.close());
         end
     }
 

@@ -4,6 +4,7 @@
 //! last outcome. A bid stays a bid.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Instant;
 
 use ciro_base::soft_state::UnavailableType;
@@ -11,10 +12,12 @@ use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{Bid, OpenJob, Pause, Payment};
 use ciro_domain::Price;
 use ciro_domain::metering::charge;
+use tokio_util::sync::CancellationToken;
 
 use crate::attempts::running_attempts::Key;
 use crate::bids::held_results::HeldResults;
 use crate::bids::skip::Skip;
+use crate::executor::{Attempt, Entrance};
 
 /// Between this many attempts and twice as many are remembered.
 const REMEMBERED: usize = 3_500;
@@ -24,6 +27,7 @@ pub(crate) struct Activity {
     pub skipped: BTreeMap<Skip, u64>,
     pub bids: BTreeMap<String, BidsOfType>,
     pub running: BTreeMap<Key, Running>,
+    pub connections: Vec<Arc<Connection>>,
     pub unavailable: Vec<UnavailableType>,
     /// Why GPUs are not offered.
     pub gpu_problems: Vec<String>,
@@ -79,6 +83,27 @@ pub(crate) struct Running {
     /// The GPUs that it may use. `None`: all.
     pub cards: Option<Vec<String>>,
     pub since: Instant,
+    pub permits_ssh: bool,
+    /// Set if the owner also allowed that when the job began.
+    pub entrance: Option<Arc<Entrance>>,
+}
+
+impl Running {
+    pub fn new(work: &Attempt, price: Price, payment: Payment, permits_ssh: bool, since: Instant) -> Self {
+        let Attempt { kind, extras, .. } = work;
+        let (cards, entrance) = (extras.grant.cards.clone(), extras.entrance.clone());
+        let saves = extras.save_every.is_some();
+        Self { kind: kind.clone(), price, payment, saves, cards, since, permits_ssh, entrance }
+    }
+}
+
+/// An open pipe for SSH.
+pub(crate) struct Connection {
+    pub key: Key,
+    /// Empty in a cluster without tokens.
+    pub client: String,
+    pub since: Instant,
+    pub end: CancellationToken,
 }
 
 impl Activity {

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use self::changes::ChangeLog;
 use super::activity::Activity;
 use super::gate::Gate;
-use super::status::{Cause, Earnings, JobCounts, Market, ReputationChange, RunningJob, Status};
+use super::status::{Cause, Earnings, JobCounts, Market, ReputationChange, RunningJob, SshConnection, Status};
 use crate::attempts::attempt::AttemptRunner;
 use crate::bids::price_list::PriceList;
 use crate::cluster::coordinator_client::CoordinatorClient;
@@ -205,6 +205,7 @@ impl Monitor {
             takes_jobs: blocking.is_empty(),
             causes: [blocking, causes::of_types(&activity, now), others].concat(),
             running: running_jobs(&activity),
+            ssh: ssh_connections(&activity),
             kept: runner.map(|runner| runner.executor.kept.status()).unwrap_or_default(),
             unsaved: runner.map(|runner| runner.checkpoints.unsaved.lock().clone()).unwrap_or_default(),
             trusted: standing.trusted,
@@ -287,6 +288,15 @@ fn running_jobs(activity: &Activity) -> Vec<RunningJob> {
         metered: job.payment.metered,
     });
     jobs.collect()
+}
+
+fn ssh_connections(activity: &Activity) -> Vec<SshConnection> {
+    let all = activity.connections.iter().map(|connection| SshConnection {
+        job: connection.key.0,
+        client: Some(connection.client.clone()).filter(|name| !name.is_empty()),
+        open_secs: connection.since.elapsed().as_secs(),
+    });
+    all.collect()
 }
 
 fn job_counts(activity: &Activity, market: &Market) -> JobCounts {

@@ -23,6 +23,8 @@ pub struct Status {
     pub warnings: Vec<String>,
     pub slots: u32,
     pub running: Vec<RunningJob>,
+    /// The open SSH connections into those jobs.
+    pub ssh: Vec<SshConnection>,
     /// The idle processes that wait for the next job.
     pub kept: Vec<KeptProcess>,
     pub unsaved: Unsaved,
@@ -96,6 +98,13 @@ pub struct RunningJob {
     /// Whether it has checkpoints, and so can be handed back.
     #[serde(default)]
     pub saves: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct SshConnection {
+    pub job: JobId,
+    pub client: Option<String>,
+    pub open_secs: u64,
 }
 
 /// The attempts since the worker's start whose last checkpoint was not stored.

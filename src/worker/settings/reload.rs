@@ -1,4 +1,4 @@
-//! Reads the configuration again while the worker runs. Only prices and hours take effect.
+//! Reads the configuration again while the worker runs. Only prices, hours and `ssh` take effect.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ impl Settings {
     }
 
     /// [`Self::set_prices`] must follow.
-    pub(crate) fn take_prices_and_hours(&mut self, new: Self) {
+    pub(crate) fn take_reloaded(&mut self, new: Self) {
+        self.declare_ssh(&new.file);
         for (kind, terms) in &mut self.terms {
             new.terms.get(kind).into_iter().for_each(|new| terms.rates = new.rates.clone());
         }
@@ -50,7 +51,8 @@ fn priced_models(file: &File) -> Vec<&String> {
 
 fn is_reloaded(key: &str) -> bool {
     let is_price = key.split('.').any(|part| part.starts_with("price"));
-    is_price || (key.starts_with("worker.") && key.ends_with("hours")) || key == "limits.refused_clients"
+    let is_ssh = matches!(key.split('.').collect::<Vec<_>>()[..], ["jobs", _, "ssh"]);
+    is_price || is_ssh || (key.starts_with("worker.") && key.ends_with("hours")) || key == "limits.refused_clients"
 }
 
 /// Each value by its whole key, such as `jobs.sha256.command`.

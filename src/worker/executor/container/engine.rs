@@ -72,6 +72,7 @@ pub struct Engine {
     pub(super) failed: Notify,
     /// The GPUs to try. A probe holds the lock.
     pub(super) gpus: tokio::sync::Mutex<Gpus>,
+    pub(super) copies_ssh_server: tokio::sync::Mutex<()>,
 }
 
 #[derive(Clone, Debug)]
@@ -102,6 +103,10 @@ impl State {
         Some(at.unix_timestamp() * 1_000 + i64::from(at.millisecond()))
     }
 
+    pub fn is_running(&self) -> bool {
+        matches!(self.status.as_str(), "running" | "paused")
+    }
+
     /// False if its program never ran, or still runs.
     pub fn has_exited(&self) -> bool {
         matches!(self.status.as_str(), "exited" | "stopped")
@@ -118,6 +123,7 @@ impl Engine {
             probed: Mutex::new(Err(FIRST_PROBE.to_owned())),
             failed: Notify::new(),
             gpus: Default::default(),
+            copies_ssh_server: Default::default(),
         }
     }
 
@@ -210,9 +216,15 @@ impl Engine {
 
     /// Starts a container, and stays attached to it.
     pub(super) fn start_command(&self, name: &str, info: &Info) -> Command {
+        self.attached_command("start", &["--attach".to_owned(), name.to_owned()], info)
+    }
+
+    /// A subcommand that starts a process in a container, and passes its standard streams on.
+    pub(super) fn attached_command(&self, subcommand: &str, arguments: &[String], info: &Info) -> Command {
         // Newer code of podman looks for its detach keys anywhere in the input, and then drops the rest.
         let keys = info.is_podman.then_some("--detach-keys=");
-        let arguments = ["start", "--attach", "--interactive"].into_iter().chain(keys).chain([name]);
+        let arguments =
+            [subcommand, "--interactive"].into_iter().chain(keys).chain(arguments.iter().map(String::as_str));
         if !(info.is_podman && info.is_rootless && info.uses_systemd && weight::is_system_service()) {
             return self.command(arguments);
         }

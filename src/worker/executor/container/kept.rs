@@ -64,7 +64,7 @@ impl Live {
         let (engine, killed_before) = (&job_type.engine, cgroup::killed_on_machine());
         let mut usage = Usage::before_start(&engine.settings, written(place)).await;
         let start = async {
-            usage.container_id = run.create(&image, &writable, usage.max_disk_bytes).await?;
+            usage.container_id = run.create(&image, &writable, usage.max_disk_bytes, None).await?;
             run.start_command().stdin(Stdio::piped()).spawn().map_err(|error| start_failure(error.to_string()))
         };
         match start.await {

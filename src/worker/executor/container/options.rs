@@ -26,6 +26,9 @@ pub const WORK: &str = "/work";
 pub const OUTPUTS: &str = "outputs";
 pub const PROGRESS_FILE: &str = ".ciro-progress";
 
+/// Where a container that may be entered has the SSH server.
+pub const SSH_DIRECTORY: &str = "/.ciro-ssh";
+
 /// The user and group of containers if the worker is root.
 const NOBODY: u32 = 65_534;
 
@@ -73,6 +76,8 @@ pub struct Creation<'a> {
     pub devices: &'a [String],
     pub secrets_file: &'a Path,
     pub max_disk_bytes: u64,
+    /// The directory with the SSH server.
+    pub ssh_copy: Option<&'a Path>,
 }
 
 impl Creation<'_> {
@@ -141,7 +146,8 @@ impl Creation<'_> {
             .shared_trees
             .iter()
             .map(|(name, tree)| format!("--volume={}:{WORK}/{name}:ro,z", tree.path().display()));
-        self.writable.mounts.iter().chain(&own).map(option).chain(shared).collect()
+        let ssh = self.ssh_copy.map(|copy| format!("--volume={}:{SSH_DIRECTORY}:ro,z", copy.display()));
+        self.writable.mounts.iter().chain(&own).map(option).chain(shared).chain(ssh).collect()
     }
 
     fn workdir(&self) -> &str {

@@ -113,6 +113,7 @@ impl<'a> Trial<'a> {
             devices,
             secrets_file: Path::new(""),
             max_disk_bytes: 1 << 30,
+            ssh_copy: None,
         };
         let name = self.engine.container_name(work.key);
         let printed = match self.engine.create(&name, creation.arguments()).await {
