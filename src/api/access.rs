@@ -144,6 +144,11 @@ impl Authorized {
         Ok(())
     }
 
+    /// Whether the caller may know of a job that was submitted so.
+    pub fn finds(&self, state: &State, source: Source) -> bool {
+        decide(state.access(), state.now(), Need::SeeJobs, self.caller.identity).is_ok_and(|scope| scope.finds(source))
+    }
+
     /// Whether the caller has proved this right, by a token or by the node's socket.
     pub fn has(&self, right: Right) -> bool {
         matches!(self.caller.identity, Identity::Local { .. })

@@ -36,6 +36,7 @@ mod result_body;
 mod results;
 mod runs;
 mod secrets;
+mod ssh;
 mod status_body;
 mod submission;
 mod submit;
@@ -290,6 +291,7 @@ fn parts() -> Vec<Route> {
         output(),
         kept(),
         logs::route(),
+        ssh::route(),
         pipeline::route(),
         submission::route(),
         Route::get(Need::SeeJobs, "/jobs/{id}/events", "Get the history of a job", read::events)

@@ -46,6 +46,7 @@ mod metrics;
 mod money;
 mod network;
 mod newcomers;
+mod open_pipes;
 mod openapi;
 mod origins;
 mod own_addresses;
@@ -67,6 +68,7 @@ mod status;
 mod tls;
 mod token_ends;
 mod ui;
+mod web_socket;
 mod workers;
 
 use std::sync::Arc;
@@ -79,6 +81,7 @@ pub use answers::Answers;
 pub use health::not_enabled_warning;
 pub use jobs::receipt;
 pub use member_views::MemberViews;
+pub use open_pipes::OpenPipes;
 pub use origins::origin_of;
 pub use problem::{Code, Problem};
 pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
@@ -130,6 +133,7 @@ pub struct Context {
     pub member_views: MemberViews,
     /// The requests below `/v1`. The node closes it when it begins to stop.
     pub model_requests: tokio_util::task::TaskTracker,
+    pub open_pipes: OpenPipes,
 }
 
 impl Context {

@@ -87,6 +87,7 @@ pub fn gauges(context: &Context) -> Gauges {
         journal_seq: state.journal().last_seq(),
         callbacks_waiting: state.callbacks().len() as u64,
         callback_receivers: state.callbacks().receivers() as u64,
+        pipes: context.open_pipes.count() as u64,
         retained: Retained {
             hot: state.hot_jobs() as u64,
             cold: state.archive().jobs(),

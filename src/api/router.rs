@@ -21,7 +21,9 @@ use super::problem::{Code, Problem};
 use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
 use super::route::Route;
 use super::shares::{Holder, Pool};
-use super::{Api, Context, addresses, catch_up, consistency, origins, params, respond, session, token_ends};
+use super::{
+    Api, Context, addresses, catch_up, consistency, origins, params, respond, session, token_ends, web_socket,
+};
 
 /// The routes and what their handlers need.
 pub struct Router {
@@ -114,10 +116,14 @@ impl Router {
                 Err(problem) if problem.code == Code::IndexAhead => None,
                 _ => session::of(&inbound.headers).ok().flatten(),
             };
+            let refusal = result.as_ref().err().and_then(|problem| web_socket::refusal(&inbound.headers, problem));
             let mut response = result.unwrap_or_else(|problem| match inbound.path.starts_with("/v1/") {
                 true => crate::jobs::openai::errors::response(problem, &id),
                 false => problem.into_response(&id),
             });
+            if let Some(refusal) = refusal {
+                response.headers_mut().insert(web_socket::REFUSAL, refusal);
+            }
             // Streams go on after this, and end with the access of their caller.
             if head || response.body().size_hint().exact().is_some() {
                 inbound.connection.finish();

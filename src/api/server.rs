@@ -5,21 +5,22 @@
 //! oldest of the [newcomers](super::newcomers) is closed for the next. When the tasks are asked to stop, the listener
 //! closes, connections finish their current request, and those that are still open after the drain time are closed.
 //!
-//! The first byte of a connection tells whether the client speaks TLS.
+//! The first byte of a connection tells whether the client speaks TLS. After the answer 101, a connection continues
+//! in its task as a [WebSocket](super::web_socket), whose route watches its caller's access.
 //!
 //! Only HTTP/1.1 is supported, because connections with HTTP/2 would need limits of their own.
 
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use ciro_base::tasks::Tasks;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use nix::sys::socket::{setsockopt, sockopt};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use warp::filters::BoxedFilter;
@@ -29,6 +30,7 @@ use super::access::Connection;
 use super::arrival::Watched;
 use super::newcomers::Newcomers;
 use super::router::{self, Router};
+use super::web_socket::Stream;
 use super::{Certificates, Context, Limits};
 
 /// Pause after a failed accept, for example because of too many open files, which does not pass at once.
@@ -89,11 +91,6 @@ enum Accepted {
     Tcp(TcpStream),
     Socket(UnixStream),
 }
-
-/// The requests and responses of a connection, without TLS.
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 /// A listener for TCP or for the node's socket.
 trait Accept {
@@ -173,8 +170,10 @@ where
         };
         let (routes, ended) = ((self.routes)(Arc::clone(&connection)), (self.ended)(Arc::clone(&connection)));
         let mut stream = Watched::new(stream);
-        if serve_requests(&mut stream, routes, ended, &self.limits, &self.tasks).await {
-            self.tasks.token().run_until_cancelled(connection.arrival.await_close(stream)).await;
+        let Some(read) = serve_requests(&mut stream, routes, ended, &self.limits, &self.tasks).await else { return };
+        match connection.upgrade.take() {
+            Some(continuation) => continuation(Box::new(stream), read).await,
+            None => drop(self.tasks.token().run_until_cancelled(connection.arrival.await_close(stream)).await),
         }
     }
 
@@ -213,34 +212,34 @@ async fn make_room(permits: &Arc<Semaphore>, newcomers: &Newcomers) -> Option<Ow
     Arc::clone(permits).acquire_owned().await.ok()
 }
 
-/// Returns whether every response was sent to its end.
+/// If every response was sent to its end, returns the bytes that were read beyond the last request.
 async fn serve_requests(
     stream: &mut Watched<Box<dyn Stream>>,
     routes: BoxedFilter<(Response,)>,
     access_ended: impl Future<Output = ()>,
     limits: &Limits,
     tasks: &Tasks,
-) -> bool {
+) -> Option<Bytes> {
     let service = TowerToHyperService::new(warp::service(routes));
-    let mut connection = pin!(builder(limits).serve_connection(TokioIo::new(stream), service));
+    let mut connection = builder(limits).serve_connection(TokioIo::new(stream), service);
     let ended = tokio::select! {
-        ended = connection.as_mut() => Some(ended),
+        ended = &mut connection => Some(ended),
         () = tasks.token().cancelled() => None,
         () = access_ended => {
             tracing::info!("closed a connection whose caller has no access any more");
-            return false;
+            return None;
         }
     };
     let ended = match ended {
         Some(ended) => ended,
         None => {
-            connection.as_mut().graceful_shutdown();
-            tokio::time::timeout(limits.drain, connection).await.unwrap_or(Ok(()))
+            Pin::new(&mut connection).graceful_shutdown();
+            tokio::time::timeout(limits.drain, &mut connection).await.unwrap_or(Ok(()))
         }
     };
     let failure = ended.err().inspect(|error| tracing::debug!(%error, "connection failed"));
     // The time limit is that of an idle connection.
-    failure.is_none_or(|error| error.is_timeout())
+    failure.is_none_or(|error| error.is_timeout()).then(|| connection.into_parts().read_buf)
 }
 
 /// Lets the kernel close the connection if the client accepts no data for `stall`. Hyper has no time limit for writes,

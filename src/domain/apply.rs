@@ -38,6 +38,7 @@ mod payouts;
 mod repairs;
 pub(super) mod retention;
 mod retry;
+mod ssh;
 mod tickets;
 mod trials;
 mod trust;
@@ -240,6 +241,7 @@ impl Applier<'_> {
             Command::Replace { job } => self.replace(*job),
             Command::Batch(command) => self.batch(command),
             Command::NoteCalls { job, note } => self.note_calls(*job, *note),
+            Command::Enter { job, .. } => self.enter(*job),
             Command::File(command) => self.file(command),
             Command::Child(command) => self.child(command),
             Command::Lot(command) => self.lot_command(command),

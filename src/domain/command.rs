@@ -207,6 +207,11 @@ pub enum Command {
         job: JobId,
         note: crate::calls::CallsNote,
     },
+    /// A client connects to an attempt by [SSH](super::ssh). Only the audit changes.
+    Enter {
+        job: JobId,
+        attempt: u32,
+    },
 }
 
 impl From<FileCommand> for Command {

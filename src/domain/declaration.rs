@@ -77,6 +77,7 @@ impl Command {
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
             Self::Vault(VaultCommand::WriteOff(_)) | Self::Replace { .. } => (OFFERS, Part::Records),
             Self::Batch(_) | Self::NoteCalls { .. } => (PEOPLE, Part::Records),
+            Self::Enter { .. } => (RUNS, Part::Access),
             Self::Vault(_) | Self::Model(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
             Self::SetCurrency(_) => (MARKET, Part::Settlement),
@@ -116,6 +117,7 @@ impl Command {
             Self::DropLetter { letter } => ("dead_letter_drop", letter.to_string()),
             Self::ForgetSink { sink } => ("sink_forget", sink.as_str().to_owned()),
             Self::RaiseLevel { to } => ("feature_level_raise", to.to_string()),
+            Self::Enter { job, attempt } => (crate::ssh::AUDIT_ACTION, format!("{job} attempt {attempt}")),
             Self::Submit(_)
             | Self::Cancel { .. }
             | Self::RegisterWorker { .. }

@@ -9,6 +9,16 @@ use crate::JobSpec;
 use crate::extension::find_extension;
 use crate::worker::Capabilities;
 
+/// Connections into one job at the same time.
+pub const PIPES_PER_JOB_MAX: usize = 16;
+
+/// The action of a connection in the audit.
+pub const AUDIT_ACTION: &str = "job_ssh";
+
+/// Connections that the audit keeps: of all callers, and of one.
+pub const AUDITED_MAX: usize = 10_000;
+pub const AUDITED_PER_CALLER_MAX: usize = 1_000;
+
 /// The feature of workers whose owners allow SSH into jobs of this type.
 pub fn feature_of(kind: &str) -> String {
     format!("ssh:{kind}")

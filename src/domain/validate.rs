@@ -123,6 +123,7 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::Model(_)
         | Command::Replace { .. }
         | Command::NoteCalls { .. }
+        | Command::Enter { .. }
         | Command::Child(_)
         | Command::Lot(_)
         | Command::SetCurrency(_)

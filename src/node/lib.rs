@@ -206,6 +206,7 @@ async fn start(
         callback_tries,
         member_views: api::MemberViews::default(),
         model_requests: groups.model_requests.clone(),
+        open_pipes: api::OpenPipes::default(),
     };
     answers.open(context.clone(), groups.api.clone());
     start_api(&config, context, listening, &groups.api);

@@ -15,6 +15,7 @@ use crate::arrival::Arrival;
 use crate::newcomers::Newcomer;
 use crate::problem::Problem;
 use crate::shares::{Holder, Permit, Pool};
+use crate::web_socket::Upgrade;
 
 /// How often open connections are compared with the state.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -42,6 +43,7 @@ pub struct Connection {
     /// The connection's unit of the pool of connections, held by its last caller.
     permit: Mutex<Option<Permit>>,
     pub arrival: Arrival,
+    pub upgrade: Upgrade,
 }
 
 impl Connection {
@@ -61,6 +63,11 @@ impl Connection {
             Some((last, token)) if last == hash => Ok(token),
             _ => parse_token(header).map(|secret| shown.insert((hash, (secret.id, secret.digest()))).1),
         }
+    }
+
+    /// The digest of the secret that was shown last.
+    pub fn shown_secret(&self) -> Option<Digest> {
+        self.shown.lock().map(|(_, (_, secret))| secret)
     }
 
     /// The id of a token's client, which is a digest too.

@@ -45,7 +45,7 @@ impl Progress {
 }
 
 /// The start of a worker's text, without control characters.
-pub(super) fn printable(text: &str, most_bytes: usize) -> String {
+pub fn printable(text: &str, most_bytes: usize) -> String {
     let mut size = 0;
     let fits = |char: &char| {
         size += char.len_utf8();

@@ -33,6 +33,7 @@ pub struct Gauges {
     /// Undelivered callbacks, and the number of their receivers.
     pub callbacks_waiting: u64,
     pub callback_receivers: u64,
+    pub pipes: u64,
     pub retained: Retained,
     pub storage_used_bytes: u64,
     pub storage_free_bytes: u64,

@@ -51,6 +51,7 @@ fn replicated(g: &Gauges) -> Vec<Metric> {
         gauge("ciro_journal_seq", Unit::None, "Number of the newest event in the journal", g.journal_seq),
         gauge("ciro_callbacks_waiting", Unit::None, "Callbacks that wait for delivery", g.callbacks_waiting),
         gauge("ciro_callback_receivers", Unit::None, "Receivers with waiting callbacks", g.callback_receivers),
+        gauge("ciro_pipes", Unit::None, "Open SSH connections into jobs through this node", g.pipes),
         gauge("ciro_raft_term", Unit::None, "Current Raft term", g.term),
         gauge("ciro_raft_is_leader", Unit::None, "1 on the leader", u64::from(g.leader)),
         gauge("ciro_raft_voters_dead", Unit::None, "Dead voters: not seen by this node for a long time", g.voters_dead),

@@ -10,7 +10,7 @@ use crate::access::{
 use crate::books::BalanceChange;
 use crate::books::statements::Cause;
 use crate::command::{Applied, Command, Rejection, Reply};
-use crate::feature_level::{MARKET, Rule};
+use crate::feature_level::{MARKET, RUNS, Rule};
 use crate::ids::{Digest, WorkerId};
 use crate::membership::MembershipCommand;
 use crate::reputation::is_banned;
@@ -71,6 +71,10 @@ impl Applier<'_> {
             outcome: outcome.into(),
         };
         access.audit.insert(entry.number, Arc::new(entry));
+        if action == crate::ssh::AUDIT_ACTION && self.state.level >= RUNS {
+            self.limit_audited_connections(caller.identity);
+        }
+        let access = &mut self.state.access;
         while access.audit.len() > AUDIT_MAX {
             let Some(oldest) = access.audit.first().map(|(number, _)| *number) else { break };
             access.audit.remove(&oldest);

@@ -10,10 +10,11 @@ use crate::access::{
 use crate::apply::Position;
 use crate::archive::Archived;
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
-use crate::feature_level::{ACCESS, FIRST};
+use crate::feature_level::{ACCESS, FIRST, RUNS};
 use crate::ids::Digest;
 use crate::kafka::Partition;
 use crate::membership::MembershipCommand;
+use crate::ssh::{AUDITED_MAX, AUDITED_PER_CALLER_MAX};
 use crate::{JobId, State, Timestamp};
 
 const DAY: u64 = 86_400_000;
@@ -201,6 +202,42 @@ fn operators_are_in_the_audit_and_everyday_calls_are_not() {
     ];
     assert_eq!(lines, expected);
     assert_eq!(log.state.access().audit_after(Some(3)).count(), 1);
+}
+
+#[test]
+fn connections_into_jobs_are_in_the_audit_and_a_flood_displaces_only_connections() {
+    let mut log = Log::new();
+    log.access(LOCAL, create(1, &[Right::Submit], None)).unwrap();
+    log.by(shown(1), job(1)).unwrap();
+    let enter = || Command::Enter { job: JobId([1; 16]), attempt: 1 };
+    assert!(matches!(log.by(shown(1), enter()), Err(Rejection::Invalid(_))), "below its level");
+    log.raw(Command::RaiseLevel { to: RUNS }).unwrap();
+    log.by(nobody(), enter()).unwrap();
+
+    let flood = vec![Command::ByClient { caller: shown(1), command: enter().into() }; AUDITED_PER_CALLER_MAX + 9];
+    let position = Position { index: log.state.applied() + 1, term: 1 };
+    log.state.apply(position, &LogEntry { at: Timestamp(log.at), commands: flood });
+    log.access(LOCAL, AccessCommand::Revoke { token: TokenId([1; 8]), force: false }).unwrap();
+    assert_eq!(log.by(shown(1), enter()), refused(AccessError::TokenRevoked(TokenId([1; 8]))));
+
+    let of = |caller| log.state.access().audit_after(None).filter(move |entry| entry.caller == caller);
+    assert_eq!([LOCAL, nobody(), shown(1)].map(|caller| of(caller).count()), [2, 1, AUDITED_PER_CALLER_MAX]);
+    let last = of(shown(1)).last().unwrap();
+    assert_eq!((&*last.action, &*last.outcome), ("job_ssh", "token_revoked"));
+    assert_eq!(*last.target, format!("{} attempt 1", JobId([1; 16])));
+}
+
+#[test]
+fn the_connections_of_many_callers_fill_only_a_part_of_the_audit() {
+    let mut log = Log::new();
+    log.raw(Command::RaiseLevel { to: RUNS }).unwrap();
+    log.access(LOCAL, create(1, &[Right::Submit], None)).unwrap();
+    let enter = Command::Enter { job: JobId([1; 16]), attempt: 1 };
+    let by = |n: usize| Command::ByClient { caller: shown(n as u8), command: enter.clone().into() };
+    let position = Position { index: log.state.applied() + 1, term: 1 };
+    log.state.apply(position, &LogEntry { at: Timestamp(log.at), commands: (0..AUDITED_MAX + 9).map(by).collect() });
+    let audit: Vec<_> = log.state.access().audit_after(None).collect();
+    assert_eq!((audit.len(), &*audit[0].action, audit[1].number), (AUDITED_MAX + 1, "token_create", 11));
 }
 
 #[test]

@@ -92,6 +92,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Replace { .. } => "replace",
         Command::Batch(_) => "batch",
         Command::NoteCalls { .. } => "note_calls",
+        Command::Enter { .. } => "enter",
         Command::SetCurrency(_) => "set_currency",
     }
 }

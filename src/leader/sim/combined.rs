@@ -118,6 +118,9 @@ impl World {
         if job.spec.tags == [STREAMED] && !job.spec.is_streamed() {
             return Some(Command::Streamed { job: job.id, attempt: run.attempt });
         }
+        if job.spec.ssh().is_some() && used_ms.is_multiple_of(11) {
+            return Some(Command::Enter { job: job.id, attempt: run.attempt });
+        }
         let number = u32::try_from(used_ms / 1_000 + 1).unwrap();
         let file = FileRef { sha256: Digest::of(format!("{} {} {number}", job.id, run.attempt).as_bytes()), size: 1 };
         let save = Save { job: job.id, attempt: run.attempt, worker: run.award.worker, number, file, used_ms };

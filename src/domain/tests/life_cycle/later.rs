@@ -37,6 +37,7 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
     if state.level() >= RUNS {
         entry.commands.iter_mut().for_each(add_runs);
         entry.commands.extend(last_save(state, &mut generator.dice));
+        entry.commands.extend(connection(state, at));
     }
     if state.follows(Rule::AnyVariable) && generator.dice.one_in(150) {
         entry.commands.extend(super::variables::award_with_variable(&mut generator.dice));
@@ -68,6 +69,13 @@ fn add_runs(command: &mut Command) {
         }
         _ => {}
     }
+}
+
+/// Into a job that permits it, in any state. It draws no numbers.
+fn connection(state: &State, at: crate::Timestamp) -> Option<Command> {
+    let job = state.jobs_after(None).find(|job| job.spec.ssh().is_some()).filter(|_| at.0.is_multiple_of(7))?;
+    let caller = crate::access::Caller { identity: crate::access::Identity::Anonymous, address: None };
+    Some(Command::ByClient { caller, command: Box::new(Command::Enter { job: job.id, attempt: job.attempt }) })
 }
 
 /// For a job in any state, and often with a number that is stored already.
