@@ -4,6 +4,7 @@ mod discovery;
 mod faults;
 mod fetch;
 mod gossip;
+mod pipes;
 mod requests;
 mod strangers;
 

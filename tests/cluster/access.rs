@@ -106,7 +106,7 @@ async fn read(mut answer: reqwest::Response) -> u64 {
 }
 
 /// The id in the text of a token: `ciro_t_ID_SECRET`.
-fn id_of(token: &str) -> &str {
+pub fn id_of(token: &str) -> &str {
     token.split('_').nth(2).expect("a token has an id")
 }
 

@@ -74,6 +74,7 @@ mod script_ports;
 mod secrets;
 mod shares;
 mod slow_disks;
+mod ssh;
 mod strangers;
 mod traces;
 mod upgrade;
