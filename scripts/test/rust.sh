@@ -97,7 +97,7 @@ step_disks() { step_unit; }
 step_seeds() { at_a_time 2 && own_tests && replay_as_documented; }
 
 step_integration() {
-  need_tools script:bsdutils openssl
+  need_tools script:bsdutils openssl ssh:openssh-client
   at_a_time 2
   own_tests
 }

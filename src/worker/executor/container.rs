@@ -56,7 +56,7 @@ use super::pausable::Pausable as _;
 use super::pipes::{self, PipeState, Watched};
 use super::process::{self, KILLED, asked_to_stop};
 use super::progress::ProgressBoard;
-use super::saver::{Saver, saves_after_exit};
+use super::saver::Saver;
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::attempts::running_attempts::Cause;
@@ -285,7 +285,7 @@ impl<'a> Run<'a> {
                     let failure = self.why(status, usage, killed_before).await;
                     let is_of_program =
                         failure.code == "exit_code" || (self.work.extras.is_run && failure.exit_code != 0);
-                    exit_code = status.code().filter(|code| is_of_program && saves_after_exit(self.work, Some(*code)));
+                    exit_code = status.code().filter(|code| is_of_program && saver.saves_after_exit(Some(*code)));
                     return Err(failure);
                 }
                 RunEnd::TimedOut | RunEnd::Stopped(_) => {

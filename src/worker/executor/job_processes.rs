@@ -284,7 +284,7 @@ async fn those(processes: &[Stat], test: impl Fn(i32) -> bool + Send + 'static) 
 }
 
 /// A process and its ancestors among `all`.
-fn line_of<'a>(process: &'a Stat, all: &'a [Stat]) -> impl Iterator<Item = &'a Stat> {
+pub(super) fn line_of<'a>(process: &'a Stat, all: &'a [Stat]) -> impl Iterator<Item = &'a Stat> {
     std::iter::successors(Some(process), |child| all.iter().find(|it| it.pid == child.parent)).take(all.len())
 }
 

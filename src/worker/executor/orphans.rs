@@ -16,7 +16,8 @@ use std::path::Path;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 
-use super::{job_processes, procfs};
+use super::job_processes;
+use super::procfs::{self, Stat};
 
 /// File extension of the notes.
 pub(super) const EXTENSION: &str = "pgid";
@@ -89,12 +90,15 @@ fn has_marked_member(pgid: i32, job: &str) -> bool {
     procfs::pids().into_iter().filter(is_member).any(|pid| procfs::has_variable(pid, mark.as_bytes()))
 }
 
-/// Kills the processes of the attempt in `directory` that have left its group.
+/// Kills the processes of the attempt in `directory` that have left its group, and their descendants.
 fn kill_marked(directory: &Path) {
     let mark = job_processes::mark(directory);
-    for pid in procfs::pids().into_iter().filter(|pid| procfs::has_variable(*pid, &mark)) {
+    let all: Vec<Stat> = procfs::pids().into_iter().filter_map(procfs::stat).collect();
+    let marked: Vec<i32> = all.iter().map(|it| it.pid).filter(|pid| procfs::has_variable(*pid, &mark)).collect();
+    for Stat { pid, .. } in all.iter().filter(|it| job_processes::line_of(it, &all).any(|it| marked.contains(&it.pid)))
+    {
         // Fails if it has ended meanwhile.
-        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
+        let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
     }
 }
 

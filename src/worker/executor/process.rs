@@ -24,7 +24,7 @@ use super::extras::{self, ClientVariables};
 use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
-use super::saver::{Saver, saves_after_exit};
+use super::saver::Saver;
 use super::workspace::{AttemptDir, GroupNote};
 use super::{Attempt, AttemptResult, Failure, FailureScope, entrance, environment, progress};
 use crate::attempts::running_attempts::Cause;
@@ -160,7 +160,7 @@ pub(super) async fn run(
     let end = saver.during(&mut processes, run).await;
     let is_interrupted =
         matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving(work));
-    if is_interrupted || matches!(end, RunEnd::Failed(status) if saves_after_exit(work, shell_code(status))) {
+    if is_interrupted || matches!(end, RunEnd::Failed(status) if saver.saves_after_exit(shell_code(status))) {
         saver.save_before_signal(&mut processes).await;
     }
     // The worker cannot write a small file of its own on a full disk.

@@ -3,7 +3,8 @@
 //! Invariants
 //!
 //! * `outputs` is read only while the job is paused, or before or after its run.
-//! * Nothing is packed after a signal other than SIGTERM has ended the job, since any file may be half written.
+//! * Nothing is packed after a signal other than SIGTERM has ended the job, since any file may be half written. Only a
+//!   run that has no checkpoint is packed then.
 //! * At intervals, the next checkpoint is packed only when the last one is stored or given up.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +86,10 @@ pub(super) struct Saver<'a> {
     copy: Option<oneshot::Receiver<()>>,
     /// The files that were being rewritten at the last look.
     unfinished: BTreeSet<PathBuf>,
+    /// The files of a run that are saved although they were being written.
+    incomplete: BTreeSet<PathBuf>,
+    /// Whether the job may have a checkpoint of its own, which half-written files would replace.
+    may_have_checkpoint: bool,
 }
 
 impl Cause {
@@ -96,11 +101,6 @@ impl Cause {
             Self::Replaced => false,
         }
     }
-}
-
-/// Whether the files of a program that has failed are saved. A run's are also after a signal that asks it to end.
-pub(super) fn saves_after_exit(work: &Attempt, code: Option<i32>) -> bool {
-    is_own_exit(code) || (work.extras.is_run && is_terminated(code))
 }
 
 fn is_terminated(code: Option<i32>) -> bool {
@@ -115,7 +115,9 @@ fn is_own_exit(code: Option<i32>) -> bool {
 impl<'a> Saver<'a> {
     /// Copies the outputs that the attempt starts from: they are the earlier versions of the files that it rewrites.
     pub async fn begin(work: &'a Attempt, place: &'a AttemptDir, outputs: (PathBuf, PathBuf)) -> Self {
-        let mut saver = Self { work, place, outputs, stage: Arc::default(), copy: None, unfinished: BTreeSet::new() };
+        let may_have_checkpoint = work.key.1 > 1 && work.extras.checkpoint.is_some();
+        let (stage, unfinished, incomplete) = Default::default();
+        let mut saver = Self { work, place, outputs, stage, copy: None, unfinished, incomplete, may_have_checkpoint };
         // If this fails, so does the first save, which says why.
         if work.extras.checkpoint.is_some()
             && let Ok(listing) = saver.list(vec![], BTreeSet::new()).await
@@ -178,17 +180,33 @@ impl<'a> Saver<'a> {
         self.report(saved).await;
     }
 
+    /// Whether the files of a program that has failed are saved. A run's are also after a signal that asks it to end,
+    /// and after any other if it would otherwise return nothing.
+    pub fn saves_after_exit(&self, code: Option<i32>) -> bool {
+        let has_nothing_else = code.is_some() && !self.may_have_checkpoint;
+        is_own_exit(code) || (self.work.extras.is_run && (is_terminated(code) || has_nothing_else))
+    }
+
     /// For a job whose processes have ended. `was_killed` says that one of them needed SIGKILL.
     pub async fn save_ended(&mut self, exit_code: Option<i32>, was_killed: bool) {
-        let doubtful = match (is_own_exit(exit_code), was_killed) {
+        let mut doubtful = match (is_own_exit(exit_code), was_killed) {
             (true, false) => BTreeSet::new(),
             (true, true) => self.unfinished.clone(),
             (false, _) if is_terminated(exit_code) && (!was_killed || self.work.extras.is_run) => {
                 self.unfinished.clone()
             }
+            (false, _) if !was_killed && self.saves_after_exit(exit_code) => BTreeSet::new(),
             (false, _) => return,
         };
+        if self.work.extras.is_run {
+            // The lines that a log has so far are better than no file.
+            self.incomplete = doubtful.extract_if(.., |name| !self.has_version_of(name)).collect();
+        }
         self.save_now(doubtful, false).await;
+    }
+
+    fn has_version_of(&self, name: &Path) -> bool {
+        self.stage.lock().as_ref().is_some_and(|stage| stage.has_version_of(&self.outputs.0.join(name)))
     }
 
     /// Stores the outputs of a job that has succeeded, if a result of `result_max` bytes cannot have all of them, or if
@@ -267,8 +285,9 @@ impl<'a> Saver<'a> {
     }
 
     async fn save(&mut self, listing: Listing, is_final: bool) -> Result<(), String> {
-        let left_out = listing.left_out().cloned().collect();
+        let left_out = listing.left_out().chain(&self.incomplete).cloned().collect();
         let archive = Arc::new(self.pack(listing).await?);
+        self.may_have_checkpoint = true;
         let used = self.work.extras.checkpoints_to.as_ref().map_or(Duration::ZERO, |to| to.began.elapsed());
         let (done, copy) = oneshot::channel();
         self.copy = Some(copy);

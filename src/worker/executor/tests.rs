@@ -2,6 +2,7 @@
 
 mod background;
 mod ending;
+mod pausing;
 mod warm;
 
 use std::collections::BTreeMap;
