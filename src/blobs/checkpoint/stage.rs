@@ -123,6 +123,11 @@ impl Stage {
         Ok(Listing { root: outputs.root.to_owned(), tree, finished, unfinished })
     }
 
+    /// Whether the last checkpoint has the file with this path.
+    pub fn has_version_of(&self, path: &Path) -> bool {
+        self.versions.contains_key(path)
+    }
+
     fn is_being_rewritten(&mut self, path: &Path, about: &Metadata, writing: Option<Writing>) -> io::Result<bool> {
         let can_be_saved = match writing {
             Some(Writing::Plain) => self.has_only_grown(path, about)?,

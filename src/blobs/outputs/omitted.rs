@@ -19,8 +19,8 @@ const SENT: &str = ".ciro-sent";
 /// The files that a longer list names beyond this many bytes are saved.
 const SENT_BYTES_MAX: u64 = 32 << 20;
 
-/// Where the programs of a run keep what they download, also if a variable names another place.
-const CACHE: &str = "home/.cache";
+/// Where the programs and editors in a run keep what they download, also if a variable names another place.
+const CACHES: [&str; 3] = ["home/.cache", "home/.vscode-server", "home/.cursor-server"];
 
 const PRIVATE: [&str; 16] = [
     ".git",
@@ -104,7 +104,7 @@ impl<'a> Filter<'a> {
 }
 
 fn is_unsaved_path(name: &Path) -> bool {
-    name == Path::new(SENT) || name.starts_with(CACHE)
+    name == Path::new(SENT) || CACHES.iter().any(|cache| name.starts_with(cache))
 }
 
 fn is_private(name: &OsStr) -> bool {
