@@ -19,7 +19,7 @@ _TEST_RUNNERS = ("pytest", "py.test", "unittest")
 # A dotted name with such an end is the name of a file.
 _FILE_NAME = re.compile(r".*\.(py|sh|txt|lock|toml|ya?ml|json|log|csv|md|cfg|ini|pt|pth|pkl|png|com|org|io|ai)")
 # What a package uses without requiring it.
-_UNDECLARED = {"torch": ["numpy", "setuptools"]}
+_UNDECLARED = {"torch": ["numpy", "setuptools"], "jupyter-client": ["ipykernel"], "nbconvert": ["ipykernel"]}
 # Other libraries have adapters for these, such as torch.utils.tensorboard and WandbLogger.
 _ADAPTED = re.compile("tensorboard|wandb|mlflow|onnx")
 

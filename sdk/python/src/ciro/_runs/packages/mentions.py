@@ -14,7 +14,7 @@ from ..._functions.packages import cache
 from . import remembered
 
 CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
-_FORMAT = 3
+_FORMAT = 4
 # A larger file is data, unless it is Python.
 _BYTES_MAX = 256 << 10
 # Some file systems have coarse times, so a file that is younger may change again unnoticed.
@@ -26,7 +26,10 @@ _COMMENT_OR_STRING = re.compile(
     re.DOTALL,
 )
 _IMPORT = re.compile(r"(?m)(^|[;:])([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+)?import\b[ \t]*(\([^)]*\)|[^\n;]*)")
-_LOADS_BY_NAME = re.compile(r"\b(import_module|__import__|spec_from_file_location|run_path|run_module)\b")
+# A pickle imports the modules of its classes.
+_LOADS_BY_NAME = re.compile(
+    r"\b(import_module|__import__|spec_from_file_location|run_path|run_module|(pickle|joblib|dill)\.load)\b"
+)
 _NAMED_IMPORT = re.compile(r"""\b(?:import_module|__import__|importorskip)\(\s*['"]([\w.]+)['"]""")
 _STARTS_PROGRAMS = re.compile(r"\b(subprocess|os\.system)\b")
 _DOTTED = re.compile(r"(?<![\w./-])[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+(?![\w/-])")
@@ -96,7 +99,8 @@ def in_shell(text: str) -> Mentions:
     text = re.sub(r"(?m)(^|\s)#.*", "", text).replace("\\\n", " ")
     inline = in_python(re.sub("['\"]", "\n", text))
     modules = [f"{it}.__main__" for it in _MODULE_OPTION.findall(text)]
-    words = sorted(set(_WORD.findall(text)))
+    # `jupyter lab` runs the program jupyter-lab.
+    words = sorted({*_WORD.findall(text), *(f"jupyter-{it}" for it in re.findall(r"\bjupyter'? +'?(\w+)", text))})
     return Mentions(modules, [*inline.required, *inline.optional], sorted(set(_DOTTED.findall(text))), words, False)
 
 
@@ -104,7 +108,9 @@ def _in_file(file: str, text: str) -> Mentions:
     if file.endswith(".py") or re.match(r"#!.*python", text):
         return in_python(text)
     if file.endswith(".ipynb"):
-        return in_python("\n".join(re.findall(r'(?m)^\s*"(\s*(?:from|import) [^\\"]*)', text)))
+        lines = re.findall(r'(?m)^\s*"(\s*(?:from|import) [^\\"]*)', text)
+        # A notebook runs in that kernel.
+        return in_python("\n".join([*lines, "import ipykernel"]))
     if file.endswith(CONFIGURATIONS):
         return Mentions([], [], sorted(set(_DOTTED.findall(re.sub(r"(?m)(^|\s)#.*", "", text)))), [], False)
     return in_shell(text)
