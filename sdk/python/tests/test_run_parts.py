@@ -63,7 +63,7 @@ CODE = [".gitignore", "best.pt", "data/prepare.py", "logs/keep.txt", "train.py"]
 def test_tracked_files_go_and_ignored_data_goes_only_to_known_workers(repository):
     assert selected(repository) == (CODE, ["data/a.bin"], [])
     assert selected(repository, "--from=ckpt") == (sorted([*CODE, "ckpt/m"]), ["data/a.bin"], [])
-    assert selected(repository, "ckpt", is_private=False) == (CODE, [], ["ckpt", "data/a.bin"])
+    assert selected(repository, "ckpt", is_private=False) == (CODE, [], ["ckpt", "data"])
     assert selected(repository, data=["data", "ckpt"], is_private=False) == (CODE, ["ckpt/m", "data/a.bin"], [])
 
 
@@ -82,6 +82,15 @@ def test_a_link_to_data_is_followed_but_not_in_a_circle_and_not_to_strangers(roo
     (tmp_path / "disk/loop").symlink_to(tmp_path / "disk")
     assert selected(root) == ([], ["data/a"], [])
     assert selected(root, is_private=False) == ([], [], ["data"])
+
+
+def test_secrets_stay_here_also_behind_a_link_or_in_the_global_ignore_file(repository, tmp_path):
+    write(tmp_path, {"config/git/ignore": "kaggle.json", ".aws/credentials": "", "disk/weights": ""})
+    write(repository, {"kaggle.json": ""})
+    (repository / "keys").symlink_to(tmp_path / ".aws/credentials")
+    (repository / "weights").symlink_to(tmp_path / "disk/weights")
+    assert selected(repository)[0] == [*CODE, "weights"]
+    assert selected(repository, is_private=False) == (CODE, [], ["data", "weights"])
 
 
 @pytest.mark.parametrize("option", ["..", ".", "../../x=../other", "train.py=../other", "../home=../other", "missing"])
@@ -162,7 +171,7 @@ def test_drawn_data_is_cut_into_pieces_that_a_job_can_have(draw):
             top = f"project/{draw.randrange(draw.choice([1, 200]))}/data"
             files.data.setdefault(top, []).append(entry(f"{top}/{number}", size))
         pieces = parcel.pieces_of(files, [], 2 << 30)
-        assert len(pieces) <= 512 and sum(piece.is_archive for piece in pieces) <= 62
+        assert len(pieces) <= 512 and sum(piece.is_archive for piece in pieces) <= 61
         sent = sorted(it.name for piece in pieces[1:] for it in piece.entries)
         assert sent == sorted(it.name for tree in files.data.values() for it in tree)
 

@@ -34,6 +34,8 @@ async def archives_of(transport: Transport, run: Run) -> list[Archive]:
         found.append(Archive(download, True, saved))
     if run.state == "completed":
         answer = await transport.call("GET", f"/jobs/{run.id}/result")
+        # They name `job result --saved` for files that the checkpoint above has.
+        answer.pop("checkpoint_warnings", None)
         found.append(Archive(AsyncResult(transport, run.id, answer), bool(run.job.get("output_stored")), {}))
     return found
 

@@ -1,11 +1,13 @@
 """The last lines of a run: how it has ended, what it has cost, where its files are, and what is not whole."""
 
+import re
 import signal
 import time
 from pathlib import Path
 from typing import NamedTuple
 
 from .._errors import CiroError
+from .._functions.packages import installed
 from .._transport import Transport
 from . import fetch
 from .fetch import Fetched
@@ -19,6 +21,7 @@ from .screen import counted, duration_text, say, size_text
 TIMED_OUT, INTERRUPTED = 124, 130
 _LOST = ("worker_lost", "worker_restarted", "worker_forgot", "lease_expired", "lease_lost")
 _KILLED = 137
+_TAIL_BYTES = 4096
 _SIGNALS = {134: "SIGABRT", 135: "SIGBUS", _KILLED: "SIGKILL", 139: "SIGSEGV", 128 + signal.SIGILL: "SIGILL"}
 _CONTINUE = "`ciro run --from {name} COMMAND` continues from its files."
 
@@ -49,7 +52,9 @@ def outcome_of(run: Run) -> Outcome:
     if exit_code:
         return Outcome(f"exit code {exit_code}", f"has failed with exit code {exit_code}", exit_code)
     if code == "timeout":
-        return Outcome("timed out", "has reached its timeout", TIMED_OUT, "--timeout gives it more time.")
+        return Outcome(
+            "timed out", "has reached its timeout", TIMED_OUT, "--timeout gives it more time, within --max-price."
+        )
     if code == "budget_used":
         return Outcome("price limit reached", "has used up its --max-price", TIMED_OUT)
     if code in _LOST or code == "worker_stopping":
@@ -92,7 +97,7 @@ async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool
         say("it has saved no files" + ("" if run.has_ended else " yet"))
     losses = [*fetched.losses] if fetched else []
     if fetched and (left_out := fetched.archive.checkpoint.get("left_out")):
-        losses.append(f"these were being written, and are missing or older: {left_out.replace('project/', '')}")
+        losses.append(f"these were being written, and are incomplete or older: {left_out.replace('project/', '')}")
     # A save that has failed earlier is no loss if the command's end was saved.
     is_end_there = fetched and (
         fetched.archive.is_kept or (fetched.notes is not None and "last" not in (failure or {}))
@@ -101,9 +106,25 @@ async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool
         losses.append(f"its last save has failed: {failure['detail']}")
     for note in [*((fetched and fetched.notes) or []), *losses]:
         say(f"warning: {note}")
+    if fetched and fetched.notes is not None and run.exit_code() in _SIGNALS:
+        say("warning: a file that it was writing at that moment is incomplete")
+    if fetched and (advice := _on_missing_module(fetched.directory / LOG) if run.exit_code() else ""):
+        say(advice)
     if fetched and run.has_ended and run.exit_code() is None:
         say(_CONTINUE.format(name=run.name))
     return not losses
+
+
+def _on_missing_module(log: Path) -> str:
+    """Empty unless the output ends with the lack of a module that is installed here."""
+    if not log.is_file():
+        return ""
+    with log.open("rb") as file:
+        file.seek(max(0, log.stat().st_size - _TAIL_BYTES))
+        missing = re.findall(r"No module named '?(\w+)", file.read().decode(errors="replace"))
+    package = installed.providers(missing[-1:]).get(missing[-1]) if missing else None
+    advice = "import it in your code, or add it to the requirements"
+    return f"{package} is installed here, but was not sent: {advice}." if package else ""
 
 
 def _tell_files(fetched: Fetched, run: Run) -> None:

@@ -53,6 +53,8 @@ async def funds_of(transport: Transport, is_prepaid: bool, max_price: str | None
     except ValueError as error:
         raise CiroError("usage", f"--max-price: {error}") from None
     funds = Funds(await currency_of(transport), limit)
+    if limit and funds.currency.decimals and str(max_price).strip().isdigit():
+        raise CiroError("usage", "--max-price needs its currency", f"Write: --max-price {limit}{funds.currency.symbol}")
     if not is_prepaid:
         return funds
     balance = await transport.call("GET", "/balance")

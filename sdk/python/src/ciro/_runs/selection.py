@@ -3,7 +3,7 @@
 Invariants
 
 * `.ciroignore`, `--exclude` and the private names win over everything else.
-* What git ignores, and what a link to a directory outside the project has, goes only if `--data` or a `!` pattern asks
+* What git ignores, and what a link out of the project leads to, goes only if `--data` or a `!` pattern asks
   for it, or if only known workers can get it.
 
 Names are paths below the job's `outputs`, with forward slashes. This reads no file's content, and must stay quick for
@@ -12,6 +12,7 @@ some ten thousand files.
 
 import dataclasses
 import os
+import shutil
 import stat
 import subprocess
 from collections.abc import Sequence
@@ -22,6 +23,7 @@ from .. import _ignore, _tree
 from .._errors import CiroError
 from .._ignore import Matcher
 from .on_worker._ciro_run.plan import HOME, PROJECT, SOURCE_SUFFIXES
+from .on_worker._ciro_run.plan import is_private as is_private_name
 
 _DATA_NAMES = ("data", "dataset", "datasets")
 _ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
@@ -57,7 +59,7 @@ class Selection:
     # Read-only, by the name of its top.
     data: dict[str, list[Entry]] = dataclasses.field(default_factory=dict)
     left_out: list[str] = dataclasses.field(default_factory=list)
-    # Left out only because strangers could read it.
+    # The arguments and data directories of which something is left out only because strangers could read it.
     withheld: list[str] = dataclasses.field(default_factory=list)
 
 
@@ -109,7 +111,7 @@ def select(
 ) -> Selection:
     """`named` are the paths in the command. `is_private`: only admitted or trusted workers can get the run."""
     walk = _Walk(root, named, data, exclude, is_private)
-    of_git = Matcher(_tree.patterns_of_repository(root))
+    of_git = Matcher(_global_patterns(root) + _tree.patterns_of_repository(root))
     walk.directory(root.as_posix(), PROJECT, _Rules(_own_rules(root, root), of_git, parents=(_identity(root.stat()),)))
     for source, place in data:
         name = name_of(place, root)
@@ -174,7 +176,7 @@ class _Walk:
         is_directory = stat.S_ISDIR(entry.about.st_mode)
         verdict = self._excluded.ignores(path, is_directory) if self._excluded.patterns else None
         verdict = rules.own.ignores(path, is_directory) if verdict is None else verdict
-        if verdict or not (is_directory or entry.is_file()):
+        if verdict or not (is_directory or entry.is_file()) or (is_link and _leads_to_private_name(path)):
             return self._leave_out(name)
         if is_directory and (_identity(entry.about) in rules.parents or (verdict is None and _is_environment(path))):
             return self._leave_out(name)
@@ -182,16 +184,21 @@ class _Walk:
             rules = rules._replace(data=name)
         if verdict is False:
             return self._take(entry, rules._replace(of_git=None))
+        if is_link and not is_directory and not self._is_private and rules.of_git and self._leads_outside(path):
+            return self._withhold(rules.data or name)
         if rules.of_git and self._is_unasked(entry, rules, rules.of_git, is_link and is_directory):
             return self._take_if_wanted(entry, rules)
         return self._take(entry, rules)
 
     def _is_unasked(self, entry: Entry, rules: _Rules, of_git: Matcher, is_linked_directory: bool) -> bool:
-        if is_linked_directory and not Path(entry.path).resolve().is_relative_to(self._root):
+        if is_linked_directory and self._leads_outside(entry.path):
             return True
         if entry.name in self._tracked:
             return False
         return rules.is_ignored or bool(of_git.ignores(entry.path, not entry.is_file()))
+
+    def _leads_outside(self, link: str) -> bool:
+        return not Path(link).resolve().is_relative_to(self._root)
 
     def _take_if_wanted(self, entry: Entry, rules: _Rules) -> None:
         # Build tools write a package's version into such a file, and the package imports it.
@@ -203,7 +210,7 @@ class _Walk:
         elif entry.name in self._above_wanted:
             self._take(entry, rules._replace(is_ignored=True))
         elif is_wanted:
-            self.selection.withheld.append(entry.name)
+            self._withhold(rules.data or entry.name)
         else:
             self._leave_out(entry.name)
             # A program may expect the directory for its results.
@@ -219,6 +226,10 @@ class _Walk:
         below = rules._replace(of_git=of_git, parents=(*rules.parents, _identity(entry.about)))
         self.directory(entry.path, entry.name, below)
 
+    def _withhold(self, name: str) -> None:
+        if name not in self.selection.withheld:
+            self.selection.withheld.append(name)
+
     def _leave_out(self, name: str) -> None:
         if not name.endswith(("/.git", "/__pycache__", "/.DS_Store")):
             self.selection.left_out.append(name)
@@ -229,15 +240,27 @@ def _is_environment(directory: str) -> bool:
     return any(os.path.exists(f"{directory}/{mark}") for mark in _ENVIRONMENT_MARKS)
 
 
+def _leads_to_private_name(link: str) -> bool:
+    return any(map(is_private_name, os.path.realpath(link).split(os.sep)))
+
+
+def _global_patterns(root: Path) -> list[_ignore.Pattern]:
+    """What the user's git ignores in every repository, such as files with keys."""
+    usual = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "git/ignore")
+    path = root / (_ask_git(root, "config", "--path", "core.excludesFile").strip() or usual)
+    return _ignore.parse(path.read_bytes(), root) if path.is_file() else []
+
+
 def _tracked_names(root: Path) -> set[str]:
-    """Empty without git."""
-    if not (root / ".git").exists():
-        return set()
-    try:
-        listed = subprocess.run(["git", "ls-files", "-z", "--recurse-submodules"], cwd=root, capture_output=True)
-    except FileNotFoundError:
-        return set()
-    return {f"{PROJECT}/{name}" for name in os.fsdecode(listed.stdout).split("\0") if name}
+    listed = _ask_git(root, "ls-files", "-z", "--recurse-submodules")
+    return {f"{PROJECT}/{name}" for name in listed.split("\0") if name}
+
+
+def _ask_git(root: Path, *arguments: str) -> str:
+    """Empty without a repository, or without git."""
+    if not (root / ".git").exists() or not shutil.which("git"):
+        return ""
+    return os.fsdecode(subprocess.run(["git", *arguments], cwd=root, capture_output=True).stdout)
 
 
 def _directories_above(names: set[str]) -> set[str]:
