@@ -30,7 +30,7 @@ use_programs() {
 check() {
   local example
   local -a examples=("$ROOT"/examples/*/{client,submit,sweep}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
-  local -a benchmarks=({calls,calls_client,distance,links,machines,second_run,turns}.py)
+  local -a benchmarks=({calls,calls_client,distance,links,machines,second_run,shell_in_job,turns}.py)
   cd "$SDK"
   ruff check --no-cache . "${examples[@]}"
   ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"
@@ -86,7 +86,7 @@ case ${1:-} in
   check) use_tools && check ;;
   test)
     PROFILE=debug
-    PATH=$PATH:/usr/sbin need_tools git nginx
+    PATH=$PATH:/usr/sbin need_tools git nginx ssh:openssh-client
     use_tools
     use_programs
     (cd "$SDK" && pytest -p no:cacheprovider "${@:2}")

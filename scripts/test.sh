@@ -49,7 +49,7 @@ TABLE=(
   {payment,python,containers}:rest:essential
   {alone,chaos,demo,ui}:rest:last
   {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
-  {gpus,model_servers,remote_shell,pools,windows}:all:last
+  {gpus,notebooks,model_servers,remote_shell,pools,windows}:all:last
   {confined,manifests,kubelet,compose,brokers,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")

@@ -51,7 +51,16 @@ step_engines() {
     CIRO_TEST_ENGINE=docker run_tests || return
   # Debian's Python stands in for the official image. It must have the client's minor version.
   command podman import --quiet "$CIRO_TEST_MODEL_TREE" localhost/python:3 >/dev/null && debug_programs || return
-  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results,run,warm}.py
+  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results,warm}.py
+}
+
+# Runs and shells in a container of Debian, with the real JupyterLab and TensorBoard in Chromium.
+step_notebooks() {
+  local tools
+  need_podman && need_tools chromium && debug_programs && tools=$(python_tools browser playwright==1.55.0) || return
+  tar -C "$(debian_tree python3)" -c . | command podman import --quiet - localhost/python:3 >/dev/null || return
+  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 CIRO_TEST_BROWSER_PYTHON=$tools/python \
+    scripts/python.sh test -k 'container or notebooks' tests/test_{run,ssh,ssh_notebooks}.py
 }
 
 # Prints the path of an archive of Debian with Python, and with a model in root's cache, as a build leaves it.

@@ -43,7 +43,7 @@ def cluster(directory: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def sshd(directory: Path) -> Iterator[str]:
-    """Yields the options and the program that reach it."""
+    """Yields the lines of a client's configuration that reach it."""
     key = directory / "key"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -53,8 +53,8 @@ def sshd(directory: Path) -> Iterator[str]:
     command = ["/usr/sbin/sshd", "-D", "-f", os.devnull, "-h", str(key), *(f"-o{it}" for it in settings)]
     with subprocess.Popen(command) as server:
         try:
-            options = "-oStrictHostKeyChecking=no -oLogLevel=error -oConnectionAttempts=5"
-            yield f"ssh -F /dev/null -p {port} -i {key} -oUserKnownHostsFile={directory}/hosts {options}"
+            options = "HostName 127.0.0.1\nStrictHostKeyChecking no\nLogLevel error\nConnectionAttempts 5\n"
+            yield f"Port {port}\nIdentityFile {key}\nUserKnownHostsFile {directory}/hosts\n{options}"
         finally:
             server.terminate()
 
@@ -75,7 +75,9 @@ def main(directory: Path) -> None:
     make_project(directory / "project")
     os.chdir(directory / "project")
     os.environ["XDG_CACHE_HOME"] = str(directory / "cache")
-    with cluster(directory), sshd(directory) as ssh:
+    with cluster(directory), sshd(directory) as config:
+        (directory / "config").write_text(config)
+        ssh = f"ssh -F {directory}/config"
         there = shlex.quote(f"cd {directory}/copy && {sys.executable} train.py")
         plain = f"rsync -a -e '{ssh}' ./ 127.0.0.1:{directory}/copy && {ssh} 127.0.0.1 {there}"
         lines = [plain, f"ciro run --into $(mktemp -d -p {directory}) python train.py"]

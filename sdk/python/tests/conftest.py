@@ -155,8 +155,8 @@ def no_settings_of_this_user(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
 
 
-def until(check):
-    deadline = time.monotonic() + 120
+def until(check, seconds=120):
+    deadline = time.monotonic() + seconds
     while not (found := check()):
         assert time.monotonic() < deadline, "the condition never held"
         time.sleep(0.05)

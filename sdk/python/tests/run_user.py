@@ -5,11 +5,15 @@ import fcntl
 import json
 import os
 import pty
+import re
+import signal
 import struct
 import subprocess
 import sys
 import termios
 import textwrap
+import threading
+import time
 import urllib.request
 from pathlib import Path
 
@@ -57,16 +61,16 @@ class User:
 
     def run(self, *arguments, **options):
         """Under `self.name`, which it takes anew."""
-        return self("run", *self._new_run(), *arguments, **options)
+        return self("run", *self.new_run(), *arguments, **options)
 
-    def _new_run(self):
+    def new_run(self):
         self.name = f"run-{os.urandom(4).hex()}"
         return ["--name", self.name, "--cpus", "0.2", "--memory", "256m", *IN_IMAGE]
 
     @contextlib.contextmanager
     def running(self, *arguments):
         """Yields a run in the foreground, whose whole output so far is `shown()`."""
-        command = [*COMMAND, "run", *self._new_run(), *arguments]
+        command = [*COMMAND, "run", *self.new_run(), *arguments]
         path = self.home / f"{self.name}.txt"
         with path.open("w") as output:
             process = subprocess.Popen(command, cwd=self.project, env=self.env, stdout=output, stderr=output)
@@ -78,24 +82,11 @@ class User:
             process.wait()
             print(path.read_text()[-3000:])
 
-    def on_terminal(self, *arguments, typed=b""):
-        screen, side = pty.openpty()
-        fcntl.ioctl(side, termios.TIOCSWINSZ, struct.pack("4H", 24, 91, 0, 0))
-        env = {name: value for name, value in self.env.items() if name not in ("COLUMNS", "LINES")}
-        process = subprocess.Popen(
-            [*COMMAND, *arguments], cwd=self.project, env=env, stdin=side, stdout=side, stderr=side
-        )
-        os.close(side)
-        os.write(screen, typed)
-        shown = b""
-        # The end of a terminal is an error.
-        with contextlib.suppress(OSError):
-            while part := os.read(screen, 4096):
-                shown += part
-        os.close(screen)
-        process.wait()
-        print(shown)
-        return shown.decode().replace("\r\n", "\n")
+    def on_terminal(self, *arguments, typed=""):
+        with Terminal(self, *arguments) as terminal:
+            terminal.type(typed)
+            terminal.wait()
+        return terminal.shown
 
     def directory(self, name=None):
         return self.home / "ciro-runs/nets" / (name or self.name)
@@ -115,6 +106,71 @@ class User:
 
     def until_saved(self):
         return until(lambda: (saved := self.job().get("saved")) and saved["attempt"] and saved)
+
+
+class Terminal:
+    """`ciro` in a pseudo-terminal of 24 rows and 91 columns."""
+
+    def __init__(self, user, *arguments):
+        self._screen, side = pty.openpty()
+        self.resize(24, 91)
+        env = {name: value for name, value in user.env.items() if name not in ("COLUMNS", "LINES")}
+        streams = {"stdin": side, "stdout": side, "stderr": side}
+        command = ["setsid", "--ctty", *COMMAND, *arguments]
+        self._process = subprocess.Popen(command, cwd=user.project, env={**env, "TERM": "dumb"}, **streams)
+        os.close(side)
+        self._bytes = b""
+        self._reader = threading.Thread(target=self._read)
+        self._reader.start()
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+        self.wait()
+        os.close(self._screen)
+        print(self.shown[-3000:])
+
+    def _read(self):
+        # The end of a terminal is an error.
+        with contextlib.suppress(OSError):
+            while part := os.read(self._screen, 4096):
+                self._bytes += part
+
+    @property
+    def shown(self):
+        return self._bytes.decode(errors="replace").replace("\r\n", "\n")
+
+    def resize(self, rows, columns):
+        fcntl.ioctl(self._screen, termios.TIOCSWINSZ, struct.pack("4H", rows, columns, 0, 0))
+
+    def type(self, text, until_shown=""):
+        start = len(self.shown)
+        os.write(self._screen, text.encode())
+        until(lambda: re.search(until_shown, self.shown[start:]))
+
+    def repeat(self, text, until_shown):
+        """For keys whose effect depends on a moment that the terminal does not show."""
+        start = len(self.shown)
+
+        def is_shown():
+            self.type(text)
+            time.sleep(0.3)
+            return re.search(until_shown, self.shown[start:])
+
+        until(is_shown)
+
+    def interrupt(self):
+        """Ends the shell's foreground program with Ctrl-C."""
+        self.type("\x03")
+        self.repeat("\x03 echo back-$((6 * 7))\n", "back-42")
+
+    def wait(self):
+        code = self._process.wait(timeout=600)
+        self._reader.join()
+        return code
 
 
 OURS = ("ciro-output.log", ".ciro-fetched")

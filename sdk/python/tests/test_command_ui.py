@@ -184,7 +184,7 @@ def test_a_name_opens_the_newest_run_and_mistakes_are_told_in_the_terminal(node)
     for argument, job_id in [("brave-owl", newest), (plain, plain)]:
         with serving(argument) as ui:
             assert ui.enter() == f"#/jobs/{job_id}"
-    assert "there is no run with the name" in said(*UI, "other", code=125)
+    assert "you have no run with the name" in said(*UI, "other", code=125)
     with socket.create_server(("127.0.0.1", 0)) as taken:
         assert "cannot listen" in said(*UI, "--port", str(taken.getsockname()[1]), code=125)
 

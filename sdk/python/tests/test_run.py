@@ -75,8 +75,37 @@ def test_an_error_gives_its_exit_code_and_its_files_and_the_next_run_continues_w
     assert user.fetched() == {"model": "trained", "report": "trained"}
     assert re.search(rf"{first} +nets +exit code 3 .* python train.py\n{user.name} +nets +completed", user("ps").stdout)
 
-    user.run("--from", user.name, "sh", "-c", "cat report; kill -SEGV $$", code=139)
+    user.write({"load.py": "print(open('report').read(), end=''); eval('__imp' + 'ort__(\"py\" \"test\")')"})
+    assert (
+        "pytest is installed here, but was not sent"
+        in user.run("--from", user.name, "python", "load.py", code=1).stderr
+    )
     assert user("logs").stdout == "trained"
+
+
+def test_files_keep_the_order_of_their_times_and_an_edit_is_newer_than_an_earlier_run(user):
+    user.write({"target": "AAAA", "source": "BBBB", "other": "CCCC"})
+    for name, seconds in [("target", 1000), ("source", 2000), ("other", 2000)]:
+        os.utime(user.project / name, (seconds, seconds))
+    user.run("sh", "-c", "[ source -nt target ] && mv other source && echo made >target")
+    assert user.fetched() == {"source": "CCCC", "target": "made\n"}
+    user.write({"new.py": ""})
+    assert "stay as the earlier run" in user.run("--from", user.name, "test", "new.py", "-nt", "target").stderr
+
+
+@pytest.mark.long
+def test_a_cancelled_sweep_and_a_crash_return_what_they_have_written(user):
+    program = "log = open('log', 'w'); print('step', file=log, flush=True); print('on'); import time; time.sleep(600)"
+    user.write({"log.py": program})
+    with user.running("bash", "-c", "python log.py & wait") as run:
+        until(lambda: "\non\n" in run.shown())
+        run.send_signal(signal.SIGINT)
+        assert run.wait() == 130
+    assert user.fetched() == {"log": "step\n"} and "incomplete or older" in run.shown()
+
+    user.write({"data/a": ""})
+    said = user.run("sh", "-c", "echo best >model; mv data/a moved; kill -SEGV $$", code=139).stderr
+    assert user.fetched() == {"model": "best\n"} and "is incomplete" in said and "copies the bytes: moved" in said
 
 
 def test_ctrl_c_lets_the_program_save_and_fetches_that(user):
@@ -105,8 +134,8 @@ def test_a_run_outlives_its_client_and_is_found_from_anywhere(user, tmp_path):
     early = int(user.fetched()["model.txt"])
 
     assert "needs a name" in user("cancel", code=125).stderr
-    assert "continues" in user.on_terminal("cancel", typed=b"\n")
-    assert "was cancelled" in user.on_terminal("cancel", typed=b"y\n")
+    assert "continues" in user.on_terminal("cancel", typed="\n")
+    assert "was cancelled" in user.on_terminal("cancel", typed="y\n")
     user("fetch", user.name, cwd=tmp_path)
     assert int(user.fetched()["interrupted.txt"]) > early
     assert user("logs", user.name, cwd=tmp_path).stdout.startswith("from epoch 0\nepoch 1\n")
@@ -119,7 +148,7 @@ def test_a_run_outlives_its_client_and_is_found_from_anywhere(user, tmp_path):
 def test_a_terminal_gets_colours_and_progress_bars_and_no_other_escape(user):
     text = r"\x1b[31mred\x1b]52;c;bHM=\x07\x1b[2J\x1b[9A\x1b[6n\x9b2J\r50%\x1b[K"
     user.write({"show.py": f"import os; print(os.get_terminal_size().columns, '{text}', end='')"})
-    shown = user.on_terminal("run", *user._new_run(), "python", "show.py")
+    shown = user.on_terminal("run", *user.new_run(), "python", "show.py")
     assert "\n91 \x1b[31mred2J\r50%\x1b[K\x1b[0m\nciro: " in shown
 
 
@@ -157,6 +186,7 @@ def test_the_default_timeout_is_what_the_price_limit_pays_for(user):
         (["--secret", "HOME", "true"], "Add --trusted"),
         (["--from", "nothing", "true"], "`ciro ps` lists"),
         (["--into", ".", "true"], "new or empty"),
+        (["python", "trian.py"], "no file trian.py"),
         (["--memory", "4", "true"], "such as 512m"),
     ],
 )

@@ -11,6 +11,8 @@ Invariants
 """
 
 import asyncio
+import contextlib
+import functools
 import io
 import json
 import logging
@@ -18,7 +20,7 @@ import os
 import random
 import time
 import weakref
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -51,6 +53,9 @@ _RATE_MIN = 16_000
 
 # A cluster that has never answered is probably named wrongly.
 _FIRST_PATIENCE_SECS = 2
+
+# A person waits for a WebSocket.
+_SOCKET_PATIENCE_SECS = 30
 
 # The time for the answer to a probe, while another node is still to be tried.
 _PROBE_SECS = 5
@@ -159,6 +164,44 @@ class Transport:
             else:
                 return response
             response.close()
+
+    @contextlib.asynccontextmanager
+    async def web_socket(self, path: str) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+        """Turns to the next node as `call` does, but only until the socket is open."""
+        await self._log_in()
+        retries = Retries(min(self.patience, _SOCKET_PATIENCE_SECS), len(self._nodes))
+        limits = aiohttp.ClientTimeout(total=_SILENCE_SECS, sock_connect=_CONNECT_SECS)
+        while True:
+            node = self._nodes[self._current]
+            refusals = functools.partial(_raise_refusal, node)
+            async with aiohttp.ClientSession(timeout=limits, middlewares=[refusals]) as session:
+                try:
+                    socket = await self._upgrade(session, node, path)
+                except CiroError as error:
+                    if isinstance(error, ApiError) and error.status < 500:
+                        raise
+                    self._give_up(node)
+                    await retries.pause(error)
+                    continue
+                async with socket:
+                    yield socket
+                return
+
+    async def _upgrade(self, session: aiohttp.ClientSession, node: Node, path: str) -> aiohttp.ClientWebSocketResponse:
+        headers = {"User-Agent": "ciro-python", "X-Ciro-Session": self._session}
+        headers["Authorization"] = f"Bearer {node.token}" if node.token else ""
+        try:
+            return await session.ws_connect(
+                node.url + path,
+                headers={name: value for name, value in headers.items() if value},
+                ssl=node.tls,
+                proxy=_proxy(),
+                timeout=aiohttp.ClientWSTimeout(ws_receive=2 * _SILENCE_SECS, ws_close=1),
+            )
+        except aiohttp.ClientConnectorCertificateError as wrong:
+            raise _distrust(node, wrong) from None
+        except BROKEN as broken:
+            raise Unreachable("unreachable", f"{node.url}: {str(broken) or 'no answer'}") from None
 
     def _give_up(self, node: Node) -> None:
         if self._members:
@@ -332,6 +375,18 @@ async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandler
         raise
     except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as broken:
         raise aiohttp.ClientConnectionError(str(broken)) from broken
+
+
+async def _raise_refusal(
+    node: Node, request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType
+) -> aiohttp.ClientResponse:
+    """Keeps aiohttp from following a redirect, and from dropping the body of a refusal."""
+    response = await send(request)
+    if response.status == 101:
+        return response
+    answer = _parse(node, response.status, await _read_all(response))
+    hint = "A proxy must pass on WebSockets: in nginx, the headers Upgrade and Connection."
+    raise answer if isinstance(answer, CiroError) else CiroError("unexpected_answer", "no WebSocket was opened", hint)
 
 
 def _distrust(node: Node, wrong: aiohttp.ClientConnectorCertificateError | VerificationError) -> CiroError:

@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 from collections.abc import AsyncIterator
+from pathlib import Path
 
 from .._client import AsyncClient
 from .._errors import CiroError
@@ -18,6 +19,10 @@ async def connected() -> AsyncIterator[Transport]:
 
 def add_name(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("name", nargs="?", metavar="NAME", help="by default your newest run of this project")
+
+
+def directory_of(text: str) -> Path:
+    return Path(text).expanduser()
 
 
 async def chosen_run(transport: Transport, name: str | None) -> run.Run:

@@ -7,6 +7,7 @@ import logging
 import os
 import signal
 import sys
+from types import ModuleType
 from typing import NoReturn
 
 from .._errors import CiroError
@@ -18,11 +19,15 @@ _ABOUT = "Runs a command in a copy of your project on another machine, and bring
 _COMMANDS = {
     "login": "log in with the line of your invitation",
     "run": "run a command in a copy of this project, and fetch its files",
+    "shell": "open a shell in a copy of this project, and fetch its files",
+    "ssh": "open a shell, run a command or forward a port in a running job",
     "ps": "list your runs",
     "logs": "show the output of a run",
     "fetch": "fetch the files of a run",
     "cancel": "stop a run, which saves its files",
     "ui": "open the web UI, logged in",
+    "ssh-config": "let ssh, scp, rsync and editors reach your jobs as NAME.ciro",
+    "connect": "join standard input and output to a job's SSH server",
 }
 _EXAMPLES = """examples:
   ciro login LINE
@@ -83,13 +88,15 @@ def _parse(argv: list[str]) -> argparse.Namespace:
             name, help=about, description=f"{about[0].upper()}{about[1:]}.", allow_abbrev=False
         )
         if argv[:1] == [name]:
-            module = importlib.import_module(f"{__package__}.{name}")
-            module.add_arguments(command)
-            arguments = command.parse_args(argv[1:])
-            arguments.main = module.main
-            return arguments
+            return _parse_for(importlib.import_module(f"{__package__}.{name.replace('-', '_')}"), command, argv[1:])
     parser.parse_args(argv if argv not in ([], ["help"]) else ["--help"])
     parser.error("the command is missing")
+
+
+def _parse_for(module: ModuleType, parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespace:
+    module.add_arguments(parser)
+    end = words.index("--") if "--" in words and hasattr(module, "TAKES_REST") else len(words)
+    return parser.parse_args(words[:end], argparse.Namespace(main=module.main, rest=words[end + 1 :]))
 
 
 def _version() -> str:

@@ -14,6 +14,7 @@ from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from .._errors import CiroError
+from .._runs.run import named
 from .._settings import find_nodes
 from .._transport import Transport
 from .ui_entry import Entry
@@ -51,15 +52,7 @@ def _port(text: str) -> int:
 async def _job_id(transport: Transport, name: str) -> str:
     if _JOB_ID.fullmatch(name):
         return str((await transport.call("GET", f"/jobs/{name}"))["id"])
-    query = {"run": "true", "name": name, "state": "all", "order": "newest", "limit": "1"}
-    while True:
-        found = await transport.call("GET", "/jobs", query)
-        if found["jobs"]:
-            return str(found["jobs"][0]["id"])
-        # A page may end before its first match.
-        if not found.get("next_cursor"):
-            raise CiroError("unknown_run", f"there is no run with the name {name!r}", "`ciro ps` lists your runs.")
-        query["cursor"] = found["next_cursor"]
+    return (await named(transport, name)).id
 
 
 async def _serve(transport: Transport, entry: Entry, port: int) -> None:

@@ -71,6 +71,14 @@ def _check_program(program: str) -> None:
         raise CiroError("usage", f"{program} is no program on the PATH", f"Write: {interpreter} {program}")
 
 
+def check_script(words: Sequence[str]) -> None:
+    """A typing error would cost an upload and a wait."""
+    if len(words) < 2 or not (_PYTHON.fullmatch(words[0]) or words[0] in ("bash", "sh")):
+        return
+    if re.fullmatch(r"[\w.][\w./-]*\.(py|sh)", words[1]) and not os.path.exists(words[1]):
+        raise CiroError("usage", f"there is no file {words[1]} in {Path.cwd()}")
+
+
 def check_python(program: str) -> None:
     """The packages and the version of Python are those of this process."""
     found = shutil.which(program) if _PYTHON.fullmatch(os.path.basename(program)) else None

@@ -17,6 +17,16 @@ from .run import Run
 from .screen import say
 
 
+def check_trust(run: Run) -> None:
+    """For a run on trusted workers, which may have secrets and private data."""
+    if run.attempt and not run.job["worker_trusted"]:
+        detail = (
+            f"a stranger's worker has written the files of {run.name}, and they may have code that a run would load"
+        )
+        hint = "Fetch them, copy those that you trust into the project, and leave out --from."
+        raise CiroError("untrusted_files", detail, hint)
+
+
 async def start_from(transport: Transport, run: Run) -> dict[str, Any]:
     """The field `resume_from`. It takes the run's best archive, and else the directory that it was fetched to."""
     run = await with_last_save(transport, run)

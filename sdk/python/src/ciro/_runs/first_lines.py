@@ -1,5 +1,7 @@
 """The first lines of a run: what is sent, what is left out, and what the run may cost."""
 
+import os
+import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -17,19 +19,29 @@ _MUCH_CODE_BYTES = 100 << 20
 
 def tell_files(root: Path, files: Selection) -> None:
     say(f"code: {_amount(files.code)} of {root}")
-    if tops := [shown(top) for top, tree in files.data.items() if any(map(Entry.is_file, tree))]:
+    if tops := [shown(top) for top, tree in files.data.items() if any(map(Entry.size, tree))]:
         say(f"data, read-only: {_amount(entry for tree in files.data.values() for entry in tree)} in {some(tops)}")
     if files.left_out:
         nearest = sorted(files.left_out, key=lambda name: name.count("/"))
         say(f"left out: {some([shown(name) for name in nearest])}")
     if files.withheld:
-        names = some([shown(name) for name in files.withheld])
-        say(f"warning: not sent, because git ignores it or it is a link, and strangers' workers could read it: {names}")
-        say("To send it, add --data PATH, or --trusted.")
+        say(on_withheld(root, files))
     if sum(entry.size() for entry in files.code if entry.size() < _tree.LARGE_BYTES) > _MUCH_CODE_BYTES:
         say("warning: the code is sent again after each change. With --data PATH, a directory stays on the worker.")
     if keys := [shown(entry.name) for entry in files.code if _has_secret(entry)]:
         say(f"warning: the worker's owner can read the keys or tokens in {some(keys)}. --exclude leaves them out.")
+
+
+def on_withheld(root: Path, files: Selection) -> str:
+    """Empty if nothing is. The paths are those that the user would type here, the nearest first."""
+    paths = [os.path.relpath(root / shown(name)) for name in files.withheld]
+    paths.sort(key=lambda path: path.count(".."))
+    if not paths:
+        return ""
+    return (
+        f"warning: data that git does not have was not sent, since strangers' workers could read it: {some(paths)}\n"
+        f"To send it, add --data {shlex.quote(paths[0])}, or --trusted."
+    )
 
 
 def _amount(entries: Iterable[Entry]) -> str:

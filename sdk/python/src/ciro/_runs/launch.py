@@ -19,10 +19,10 @@ from .._transport import Transport
 from . import command_line, earlier, first_lines, packages, parcel, placement, run, selection
 from .command_line import Placed
 from .money import Funds, funds_of
-from .on_worker._ciro_run.plan import RUNNER, SECRETS, Plan, Python
+from .on_worker._ciro_run.plan import RECONNECT_SECS, RUNNER, SECRETS, Plan, Python
 from .packages import RunPackages
 from .placement import Placement, Wishes
-from .screen import is_same_place, size_text
+from .screen import is_same_place, say, size_text
 from .selection import Selection
 
 _GRACE_SECS = 30
@@ -31,7 +31,8 @@ _NAME_LETTERS = "abcdefghjkmnpqrstuvwxyz23456789"
 
 
 class Options(NamedTuple):
-    command: list[str]
+    # None for a shell.
+    command: list[str] | None
     wishes: Wishes
     name: str | None
     timeout_secs: int | None
@@ -47,6 +48,7 @@ class Options(NamedTuple):
     is_resumable: bool
     save_every_secs: int
     is_detached: bool
+    permits_ssh: bool
 
 
 class Prepared(NamedTuple):
@@ -54,6 +56,8 @@ class Prepared(NamedTuple):
 
     submission: dict[str, Any]
     funds: Funds
+    # What may explain an error of the command, and has scrolled away by then.
+    reminder: str
 
 
 async def prepare(transport: Transport, options: Options) -> Prepared:
@@ -70,6 +74,8 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         funds_of(transport, caller["prepaid"], options.max_price), _free_name(transport, options, command)
     )
     start = await run.named(transport, options.earlier) if options.earlier else None
+    if start and not cluster["closed"] and options.wishes.trusted:
+        earlier.check_trust(start)
     place = placement.place(cluster["job_types"], options.wishes)
     placement.timeout(place, options.timeout_secs, funds)
 
@@ -83,6 +89,9 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     first_lines.tell_terms(place, timeout, funds)
 
     await parcel.upload(transport, pieces)
+    plan = _plan(options, root, command, place, site)
+    if start:
+        plan["earlier_run_ns"] = int(run.time_of(start.job["submitted_at"]) * 1e9)
     submission = {
         **_fields_of_options(options),
         **_fields_of_type(place, site, options.secrets),
@@ -90,21 +99,25 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         "run": {"project": _cut(root.name, 255), "command": _cut(shlex.join(command.words), _LABEL_BYTES_MAX)},
         "timeout_secs": timeout.seconds,
         "shared": [piece.item() for piece in pieces],
-        "payload": base64.b64encode(json.dumps(_plan(options, root, command, place, site)).encode()).decode(),
+        "payload": base64.b64encode(json.dumps(plan).encode()).decode(),
     }
     if options.max_price is not None:
         submission["max_price"] = str(funds.max_price)
     if start:
         submission["resume_from"] = await earlier.start_from(transport, start)
-    return Prepared(submission, funds)
+    return Prepared(submission, funds, first_lines.on_withheld(root, files))
 
 
 def _command_of(options: Options, root: Path, data: list[selection.Data]) -> Placed:
-    command = command_line.parse(options.command)
+    command = command_line.parse(["bash"] if options.command is None else options.command)
     if command_line.GPU_VARIABLE in options.env | options.secrets:
         raise command_line.refusal_of_gpu_variable()
     if options.sends_packages and not command.was_for_uv:
         command_line.check_python(command.words[0])
+    if not options.earlier:
+        command_line.check_script(command.words)
+    if not options.wishes.gpus and any(word.partition("=")[0] == "--gpus" for word in command.words):
+        say("warning: the run gets no GPU, because --gpus stands after the command's first word")
     return command_line.place(command._replace(env=options.env | command.env), root, data)
 
 
@@ -114,7 +127,7 @@ async def _free_name(transport: Transport, options: Options, command: Placed) ->
             raise CiroError("name_taken", f"you have a run with the name {options.name}", "Choose another --name.")
         return options.name
     script = next((path.stem for path in command.named if path.suffix in (".py", ".sh")), Path(command.words[0]).name)
-    stem = re.sub("[^a-z0-9]+", "-", script.lower())[:20].strip("-") or "run"
+    stem = re.sub("[^a-z0-9]+", "-", script.lower() if options.command else "shell")[:20].strip("-") or "run"
     return f"{stem}-{''.join(random.choices(_NAME_LETTERS, k=5))}"
 
 
@@ -152,6 +165,8 @@ def _fields_of_options(options: Options) -> dict[str, Any]:
         "resumable": options.is_resumable,
         "retry": {"exit_is_final": True},
     }
+    if options.permits_ssh:
+        fields["ssh"] = "required" if options.wishes.needs_ssh else "allowed"
     return fields | ({"requirements": {"workers": {"trusted": True}}} if options.wishes.trusted else {})
 
 
@@ -176,7 +191,9 @@ def _plan(options: Options, root: Path, command: Placed, place: Placement, site:
         }
     has_terminal = sys.stdout.isatty() and sys.stderr.isatty() and not options.is_detached
     return {
-        "command": command.words,
+        "command": [] if options.command is None else command.words,
+        "earlier_run_ns": None,
+        "idle_secs": None if options.is_detached else RECONNECT_SECS,
         "directory": Path.cwd().relative_to(root).as_posix(),
         "env": command.env,
         "python": python,

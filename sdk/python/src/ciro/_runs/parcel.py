@@ -6,6 +6,8 @@ a worker keeps the rest from the last run.
 
 import asyncio
 import hashlib
+import io
+import json
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -18,11 +20,11 @@ from .._transport import Transport
 from .._uploads import Uploads, digest_of
 from . import screen
 from .digests import Remembered, cache_directory
-from .on_worker._ciro_run.plan import CODE, DATA, RUNNER
+from .on_worker._ciro_run.plan import CODE, DATA, RUNNER, TIMES
 from .selection import Entry, Selection, shown
 
-# The limits of a job's shared files, less the names of the runner, the packages and the code.
-_ITEMS_MAX, _DATA_ARCHIVES_MAX = 512, 61
+# The limits of a job's shared files, less the names of the runner, the packages, the code and its times.
+_ITEMS_MAX, _DATA_ARCHIVES_MAX = 512, 59
 _ARCHIVE_ENTRIES_MAX = 50_000
 # Data is cut into archives of this size, or into this many if they would be more.
 _ARCHIVE_BYTES, _ARCHIVES_WANTED = 256 << 20, 32
@@ -94,6 +96,19 @@ class _Package(Piece):
         return self._item
 
 
+class _Times(Piece):
+    """An archive has no times, so that equal files are sent once."""
+
+    def __init__(self, code: Sequence[Entry]) -> None:
+        super().__init__(TIMES, [], is_archive=False)
+        files = sorted(filter(Entry.is_file, code), key=lambda entry: entry.about.st_mtime_ns)
+        self._content = json.dumps({entry.name: entry.about.st_mtime_ns for entry in files}).encode()
+        self.sha256, self.size = hashlib.sha256(self._content).hexdigest(), len(self._content)
+
+    def open(self) -> IO[bytes]:
+        return io.BytesIO(self._content)
+
+
 class _Digest:
     def __init__(self, advance: Callable[[int], object]) -> None:
         self.sha256, self.size, self._advance = hashlib.sha256(), 0, advance
@@ -106,7 +121,7 @@ class _Digest:
 
 def pieces_of(selection: Selection, packages: Sequence[tuple[Path, dict[str, Any]]], file_max: int) -> list[Piece]:
     """Reads no file. `file_max` is the cluster's limit for one file."""
-    pieces = [_runner(), *(_Package(path, item) for path, item in packages)]
+    pieces = [_runner(), _Times(selection.code), *(_Package(path, item) for path, item in packages)]
     large = _largest(selection, _ITEMS_MAX - len(pieces) - 1 - _DATA_ARCHIVES_MAX)
     trees = {CODE: selection.code}
     trees.update((f"{DATA}{number}", entries) for number, entries in enumerate(_data_trees(selection, large, file_max)))

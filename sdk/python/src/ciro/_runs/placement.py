@@ -35,6 +35,7 @@ class Wishes(NamedTuple):
     trusted: bool
     image: str | None
     type: str | None
+    needs_ssh: bool = False
 
 
 class Placement(NamedTuple):
@@ -75,6 +76,10 @@ def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
     offers = _keep(offers, lambda it: it["metered"], "no worker has hourly prices", hint)
     hint = "Leave out --trusted, or ask the operator to run `ciro-coordinator worker trust`."
     offers = _keep(offers, lambda it: it["trusted"] or not wishes.trusted, "no worker for it is trusted", hint)
+    hint = (
+        "That is their owners' choice: they allow it with `ssh = true` in the job type of their worker's configuration."
+    )
+    offers = _keep(offers, lambda it: it.get("ssh") or not wishes.needs_ssh, "no worker for it allows SSH", hint)
     offers = _large_enough(offers, wishes)
     offers = _of_one_kind([it for it in offers if it["ready"]] or offers)
     resources, is_reduced = _resources(offers, wishes)

@@ -54,6 +54,8 @@ def _directories(scratch: str, outputs: str) -> dict[str, str]:
     return {
         "HOME": home,
         "TMPDIR": temporary,
+        # Without a sandbox, tmux would find the server of another job in /tmp.
+        "TMUX_TMPDIR": temporary,
         "XDG_CACHE_HOME": cache,
         "CUDA_CACHE_PATH": os.path.join(cache, "cuda"),
         "TRITON_CACHE_DIR": os.path.join(cache, "triton"),
@@ -71,6 +73,9 @@ def _make_venv(python: Python, venv: str, site: str, project: str) -> None:
     os.makedirs(packages)
     os.mkdir(os.path.join(venv, "bin"))
     os.symlink("lib", os.path.join(venv, "lib64"))
+    # Packages such as JupyterLab look for their other files below `sys.prefix`.
+    for name in ("share", "etc"):
+        os.symlink(os.path.join(site, name), os.path.join(venv, name))
     for name in ("python", "python3", f"python{_VERSION}"):
         os.symlink(program, os.path.join(venv, "bin", name))
     with open(os.path.join(venv, "pyvenv.cfg"), "w") as file:

@@ -10,6 +10,7 @@ Invariants
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shutil
 import sys
@@ -17,15 +18,22 @@ import time
 from collections.abc import Iterator
 
 from .names import some
-from .plan import CODE, DATA, END, LOG, OWNER, SENT, SOURCE_SUFFIXES
+from .plan import CODE, DATA, END, LOG, OWNER, SENT, SOURCE_SUFFIXES, TIMES
 
 
-def lay_out(files: str, outputs: str) -> None:
+def lay_out(files: str, outputs: str, earlier_run_ns: int | None) -> None:
     is_new_job = _take_over(outputs)
-    _copy_code(os.path.join(files, CODE), outputs, is_new_job)
+    sources = dict(_files_with_directories(os.path.join(files, CODE), outputs))
+    saved = {name for name in sources if os.path.lexists(os.path.join(outputs, name))}
+    replaced = {name for name in saved if is_new_job and name.endswith(SOURCE_SUFFIXES)}
+    kept = saved - replaced
+    _copy({name: it for name, it in sources.items() if name not in kept}, outputs, _times(files, earlier_run_ns))
     for name in sorted(os.listdir(files)):
         if name.startswith(DATA):
-            _link_data(os.path.join(files, name), outputs)
+            kept.update(_link_data(os.path.join(files, name), outputs))
+    if is_new_job:
+        _tell("today's code replaces the earlier run's", replaced)
+        _tell("warning: these stay as the earlier run has left them, although the project has them too", kept)
 
 
 def _take_over(outputs: str) -> bool:
@@ -42,37 +50,39 @@ def _take_over(outputs: str) -> bool:
     return True
 
 
-def _copy_code(tree: str, outputs: str, is_new_job: bool) -> None:
-    sources = dict(_files_with_directories(tree, outputs))
-    saved = {name for name in sources if os.path.lexists(os.path.join(outputs, name))}
-    replaced = {name for name in saved if is_new_job and name.endswith(SOURCE_SUFFIXES)}
-    if is_new_job:
-        _tell("today's code replaces the earlier run's", replaced)
-        _tell("these stay as the earlier run has left them, although the project has them too", saved - replaced)
-    copied = {name: source.stat() for name, source in sources.items() if name in replaced or name not in saved}
+def _times(files: str, earlier_run_ns: int | None) -> dict[str, int]:
+    """They keep their order, which make relies on. No two are equal, so a file that replaces another one is noticed."""
+    with open(os.path.join(files, TIMES), "rb") as file:
+        listed: dict[str, int] = json.load(file)
+    times, last, now = {}, 0, time.time_ns()
+    for name, modified in listed.items():
+        is_edited = earlier_run_ns is not None and modified > earlier_run_ns
+        last = times[name] = max(modified, last + 1, now if is_edited else 0)
+    return times
 
-    # The clock of a file system is coarser, so no later write gives a file this very time.
-    modified = time.time_ns() | 1
+
+def _copy(sources: dict[str, os.DirEntry[str]], outputs: str, times: dict[str, int]) -> None:
     with open(os.path.join(outputs, SENT), "wb") as listed:
-        for name, about in copied.items():
-            listed.write(b"%d %d %b\0" % (about.st_size, modified, os.fsencode(name)))
-
+        for name, source in sources.items():
+            listed.write(b"%d %d %b\0" % (source.stat().st_size, times.get(name, 0), os.fsencode(name)))
     draft = os.path.join(os.path.dirname(outputs), ".ciro-draft")
-    for name, about in copied.items():
-        shutil.copyfile(sources[name].path, draft)
-        os.chmod(draft, 0o755 if about.st_mode & 0o100 else 0o644)
-        os.utime(draft, ns=(modified, modified))
+    for name, source in sources.items():
+        shutil.copyfile(source.path, draft)
+        os.chmod(draft, 0o755 if source.stat().st_mode & 0o100 else 0o644)
+        os.utime(draft, ns=(time.time_ns(), times.get(name, 0)))
         os.replace(draft, os.path.join(outputs, name))
 
 
-def _link_data(tree: str, outputs: str) -> None:
-    place = os.open(outputs, os.O_RDONLY)
+def _link_data(tree: str, outputs: str) -> list[str]:
+    """Returns the names that a saved file has already."""
+    place, taken = os.open(outputs, os.O_RDONLY), []
     for name, source in _files_with_directories(tree, outputs):
         try:
             os.symlink(source.path, name, dir_fd=place)
         except FileExistsError:
-            continue
+            taken.append(name)
     os.close(place)
+    return taken
 
 
 def _files_with_directories(tree: str, outputs: str) -> Iterator[tuple[str, os.DirEntry[str]]]:

@@ -18,33 +18,36 @@ _LIBRARIES = ("torchinductor_", "torchelastic_", "pymp-", "wandb", "matplotlib-"
 
 def notes_on(files: str, outputs: str, temporary: str, own_names: set[str]) -> list[str]:
     """`own_names` were beside `outputs` before the command."""
-    private, links = _tidy(files, outputs)
+    private, links, moved = _tidy(files, outputs)
     above = [name for name in os.listdir(os.path.dirname(outputs)) if name not in own_names and name[0] != "."]
     found = {
         "these have private names, and were not saved": private,
         "these links lead out of the run's directory, and were not saved": links,
+        "these are links to data files, and were not saved; `cp -L` copies the bytes": moved,
         "these were more than one directory above the project, and were not saved": above,
         "these were left in TMPDIR, and were not saved": _temporary_files(temporary),
     }
     return [f"{what}: {some(sorted(names))}" for what, names in found.items() if names]
 
 
-def _tidy(files: str, outputs: str) -> tuple[list[str], list[str]]:
-    """Returns the private names, and the links that it has removed."""
-    private, links = [], []
+def _tidy(files: str, outputs: str) -> tuple[list[str], list[str], list[str]]:
+    """Returns the private names, the links that it has removed, and the links to data that the command has made."""
+    private, links, moved = [], [], []
     shared, inside = f"{files}/.ciro-", os.path.realpath(outputs) + "/"
     for entry in _entries(outputs):
         if is_private(entry.name):
             private.append(_shown(entry.path, outputs))
         elif entry.is_symlink():
-            if os.readlink(entry.path).startswith(shared):
-                continue
-            if not (os.path.exists(entry.path) and os.path.realpath(entry.path).startswith(inside)):
+            target = os.readlink(entry.path)
+            if target.startswith(shared):
+                if not target.endswith(entry.path[len(outputs) :]):
+                    moved.append(_shown(entry.path, outputs))
+            elif not (os.path.exists(entry.path) and os.path.realpath(entry.path).startswith(inside)):
                 links.append(_shown(entry.path, outputs))
                 _remove(entry.path)
         elif not entry.is_file() and not entry.is_dir():
             _remove(entry.path)
-    return private, links
+    return private, links, moved
 
 
 def _temporary_files(temporary: str) -> list[str]:

@@ -9,6 +9,8 @@ RUNNER = ".ciro-packages"
 SITE = ".ciro-site"
 CODE = ".ciro-code"
 DATA = ".ciro-data-"
+# JSON: the names of the code's files, each with its time of modification in nanoseconds, the oldest first.
+TIMES = ".ciro-times"
 
 # Below `outputs`.
 PROJECT = "project"
@@ -23,6 +25,11 @@ END = ".ciro-end"
 
 # A command takes only the secrets that its job type lists, so all are in this one, as JSON.
 SECRETS = "FUNCTION_SECRETS"
+
+# A shell has the runner's process id in this variable, and ends the run of `ciro shell` with that line.
+RUNNER_PID = "CIRO_RUNNER_PID"
+LOGOUT = f"kill -USR1 ${RUNNER_PID}"
+RECONNECT_SECS = 900
 
 # The exit code for a failure of the runner or the client.
 FAILED = 125
@@ -42,7 +49,12 @@ class Python(TypedDict):
 
 
 class Plan(TypedDict):
+    # Empty for `ciro shell`.
     command: list[str]
+    # Code that was modified after this time, in nanoseconds, is newer than the files of the earlier run.
+    earlier_run_ns: int | None
+    # A run without a command ends when nobody was connected for this long.
+    idle_secs: int | None
     # Where it starts, below the project.
     directory: str
     env: dict[str, str]

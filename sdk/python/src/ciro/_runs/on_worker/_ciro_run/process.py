@@ -26,6 +26,8 @@ from .plan import Plan
 _POLL_SECS = 0.1
 # After the command, its other processes get this long to pass on their output.
 _LINGER_SECS = 2
+# After an interrupt, they may save for this long, which leaves the runner a part of the worker's grace.
+_SAVING_SECS = 25
 _CANNOT_EXECUTE, _NOT_FOUND = 126, 127
 _PR_CAPBSET_DROP, _CAP_DAC_OVERRIDE = 24, 1
 
@@ -54,12 +56,13 @@ def run(plan: Plan, directory: str, variables: dict[str, str], log_path: str) ->
         )
     except OSError as error:
         return Ended(_explain(plan["command"][0], error), False)
-    signal.signal(signal.SIGTERM, lambda *_: _interrupt(command.pid))
+    group = _Group(command.pid)
+    signal.signal(signal.SIGTERM, lambda *_: group.interrupt())
     for descriptor in {writer, error_writer}:
         os.close(descriptor)
     log = os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
     try:
-        return _copy_until_end(command.pid, {error_reader: 2, reader: 1}, log)
+        return _copy_until_end(group, {error_reader: 2, reader: 1}, log)
     finally:
         os.close(log)
 
@@ -92,21 +95,40 @@ def _explain(program: str, error: OSError) -> int:
     return _NOT_FOUND if error.errno == errno.ENOENT else _CANNOT_EXECUTE
 
 
-def _interrupt(group: int) -> None:
-    with contextlib.suppress(ProcessLookupError):
-        os.killpg(group, signal.SIGINT)
+class _Group:
+    """The command and the processes that it has started."""
+
+    def __init__(self, pid: int) -> None:
+        self.pid = pid
+        self.interrupted_at: float | None = None
+
+    def interrupt(self) -> None:
+        self.interrupted_at = self.interrupted_at or time.monotonic()
+        self.send(signal.SIGINT)
+
+    def send(self, number: int) -> None:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(self.pid, number)
 
 
-def _copy_until_end(pid: int, streams: dict[int, int], log: int) -> Ended:
+def _copy_until_end(group: _Group, streams: dict[int, int], log: int) -> Ended:
     """`streams` has the descriptor to write to for each one to read from."""
     exit_code = None
     while exit_code is None:
         _copy_ready(streams, log)
-        exit_code = _reap(pid, waits=not streams)
-    give_up = time.monotonic() + _LINGER_SECS
-    while streams and time.monotonic() < give_up:
+        exit_code = _reap(group.pid, waits=not streams)
+    _copy_until(time.monotonic() + _LINGER_SECS, streams, log)
+    if group.interrupted_at is None:
+        return Ended(exit_code, has_left_processes=bool(streams))
+    # A shell makes the processes that it starts with & ignore SIGINT.
+    group.send(signal.SIGTERM)
+    _copy_until(group.interrupted_at + _SAVING_SECS, streams, log)
+    return Ended(exit_code, has_left_processes=False)
+
+
+def _copy_until(deadline: float, streams: dict[int, int], log: int) -> None:
+    while streams and time.monotonic() < deadline:
         _copy_ready(streams, log)
-    return Ended(exit_code, has_left_processes=bool(streams))
 
 
 def _copy_ready(streams: dict[int, int], log: int) -> None:

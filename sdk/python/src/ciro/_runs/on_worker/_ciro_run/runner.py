@@ -10,7 +10,7 @@ import json
 import os
 import sys
 
-from . import environment, layout, leftovers, process
+from . import environment, layout, leftovers, process, sessions
 from .plan import END, FAILED, LOG, PROJECT, End, Plan
 
 
@@ -26,12 +26,18 @@ def main(files: str, outputs: str) -> int:
 def _run(plan: Plan, files: str, outputs: str) -> int:
     scratch = os.path.dirname(outputs)
     variables = environment.prepare(plan, files, outputs)
-    layout.lay_out(files, outputs)
+    layout.lay_out(files, outputs, plan["earlier_run_ns"])
     directory = os.path.normpath(os.path.join(outputs, PROJECT, plan["directory"]))
     os.makedirs(directory, exist_ok=True)
     own_names = set(os.listdir(scratch))
 
-    ended = process.run(plan, directory, {**variables, "PWD": directory}, os.path.join(outputs, LOG))
+    variables["PWD"] = directory
+    host = None if plan["command"] else sessions.Host()
+    sessions.describe(scratch, directory, variables)
+    if host:
+        ended = process.Ended(host.wait(scratch, plan["idle_secs"]), has_left_processes=False)
+    else:
+        ended = process.run(plan, directory, variables, os.path.join(outputs, LOG))
 
     notes = leftovers.notes_on(files, outputs, variables["TMPDIR"], own_names)
     if ended.has_left_processes:

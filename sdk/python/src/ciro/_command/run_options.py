@@ -1,0 +1,134 @@
+"""The options that `ciro run` and `ciro shell` share."""
+
+import argparse
+import math
+import os
+import re
+from pathlib import Path
+
+from .._errors import CiroError
+from .._runs import launch
+from .._runs.placement import Wishes
+from .._runs.run import NAME
+from .._ssh import openssh
+from .._submission import seconds_of
+from .common import directory_of
+
+_MEBIBYTES = {"m": 1, "g": 1 << 10, "t": 1 << 20}
+_SAVE_EVERY_SECS = 600
+
+
+def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
+    add = parser.add_argument_group("the machine").add_argument
+    add("--gpus", type=_count, default=0, metavar="COUNT", help="none by default")
+    add("--cpus", type=_cores, metavar="CORES", help="by default 2, or 4 with a GPU")
+    add("--memory", type=_mebibytes, metavar="SIZE", help="such as 16g; by default 4g, or 12g with a GPU")
+    add("--timeout", type=_seconds, metavar="DURATION", help="such as 90m or 2d; by default at most 8h")
+    add("--max-price", metavar="AMOUNT", help="the most that the run may cost, such as 5EUR")
+    add("--trusted", action="store_true", help="use only workers that the operator trusts")
+    add("--image", help="run in this container image, which needs python3")
+    add("--type", help="use this job type, if the workers have several for images")
+    add = parser.add_argument_group("what it gets").add_argument
+    add("--data", action="append", default=[], metavar="[NAME=]PATH", help="send this read-only, and keep it there")
+    add("--exclude", action="append", default=[], metavar="PATTERN", help="leave this out, as .ciroignore does")
+    add("-r", "--requirements", action="append", default=[], type=Path, metavar="FILE", help="the list of packages")
+    add("--no-packages", action="store_true", help="send no packages, as for an image that has them")
+    add("--env", action="append", default=[], type=_variable, metavar="NAME=VALUE", help="set a variable")
+    add("--secret", action="append", default=[], type=_secret, metavar="NAME", help="pass on your variable NAME")
+    add("--from", dest="earlier", metavar="NAME", help="start with the files of that run, and today's code")
+    add = parser.add_argument_group("the run").add_argument
+    add("--name", type=_name, help="by default the script's name and five letters")
+    add("-d", "--detach", action="store_true", help="print the run's name, and do not wait for it")
+    add(
+        "--into", type=directory_of, metavar="DIRECTORY", help="a new or empty one; by default ~/ciro-runs/PROJECT/NAME"
+    )
+    add("--resumable", action="store_true", help="the program loads what it finds, so it may continue elsewhere")
+    add("--save-every", type=_seconds, default=_SAVE_EVERY_SECS, metavar="DURATION", help="by default 10m")
+    _add_ssh(parser.add_argument_group("entering it"), is_shell)
+
+
+def _add_ssh(group: "argparse._ArgumentGroup", is_shell: bool) -> None:
+    openssh.add_port_option(group)
+    if is_shell:
+        return group.set_defaults(command=None, ssh=True, no_ssh=False)
+    group.add_argument("--ssh", action="store_true", help="use only workers whose owners allow `ciro ssh`")
+    group.add_argument("--no-ssh", action="store_true", help="let nobody enter it with your login")
+
+
+def _count(text: str) -> int:
+    if not re.fullmatch("[0-9]{1,6}", text):
+        raise argparse.ArgumentTypeError("expected a whole number")
+    return int(text)
+
+
+def _cores(text: str) -> float:
+    if not re.fullmatch(r"[0-9]*\.?[0-9]{1,3}", text) or not float(text):
+        raise argparse.ArgumentTypeError("expected a number above 0, such as 4 or 0.5")
+    return float(text)
+
+
+def _mebibytes(text: str) -> int:
+    size = re.fullmatch(r"([0-9]*\.?[0-9]+)\s*([mgt])i?b?", text.lower())
+    if not size or not float(size[1]):
+        raise argparse.ArgumentTypeError("expected a size with its unit, such as 512m or 16g")
+    return math.ceil(float(size[1]) * _MEBIBYTES[size[2]])
+
+
+def _seconds(text: str) -> int:
+    try:
+        seconds = seconds_of(text)
+    except ValueError:
+        seconds = None
+    if not isinstance(seconds, int) or not seconds:
+        raise argparse.ArgumentTypeError("expected a duration, such as 90s, 30m, 1h30m or 2d")
+    return seconds
+
+
+def _variable(text: str) -> tuple[str, str]:
+    name, equals, value = text.partition("=")
+    if not equals or not name.isidentifier():
+        raise argparse.ArgumentTypeError("expected NAME=VALUE")
+    return name, value
+
+
+def _secret(name: str) -> tuple[str, str]:
+    """The error does not repeat the argument, which may be the secret itself."""
+    if name not in os.environ:
+        raise argparse.ArgumentTypeError(
+            "expected the name of a variable that is set: export NAME=…, then --secret NAME"
+        )
+    return name, os.environ[name]
+
+
+def _name(text: str) -> str:
+    if not NAME.fullmatch(text):
+        raise argparse.ArgumentTypeError("expected up to 63 letters and digits, with . _ or - between them")
+    return text
+
+
+def options_of(given: argparse.Namespace) -> launch.Options:
+    if given.into and given.detach:
+        raise CiroError("usage", "a detached run fetches nothing", "Give --into to `ciro fetch`.")
+    if given.requirements and given.no_packages:
+        raise CiroError("usage", "-r and --no-packages exclude each other")
+    needs_ssh = given.ssh or bool(given.port)
+    if needs_ssh and given.no_ssh:
+        raise CiroError("usage", "--ssh and --port need SSH, which --no-ssh forbids")
+    return launch.Options(
+        command=given.command[1:] if given.command and given.command[0] == "--" else given.command,
+        wishes=Wishes(given.gpus, given.cpus, given.memory, given.trusted, given.image, given.type, needs_ssh),
+        name=given.name,
+        timeout_secs=given.timeout,
+        max_price=given.max_price,
+        env=dict(given.env),
+        secrets=dict(given.secret),
+        data=given.data,
+        exclude=given.exclude,
+        requirements=given.requirements,
+        sends_packages=not given.no_packages,
+        earlier=given.earlier,
+        is_resumable=given.resumable,
+        save_every_secs=given.save_every,
+        is_detached=given.detach,
+        permits_ssh=not given.no_ssh,
+    )

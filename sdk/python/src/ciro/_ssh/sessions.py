@@ -1,0 +1,74 @@
+"""Runs OpenSSH for a job: in the foreground for a person, or in the background for the ports of a run."""
+
+import asyncio
+import contextlib
+import signal
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+
+from .._errors import CiroError
+from .._runs.run import Run, read
+from .._runs.screen import say
+from .._transport import Transport
+from . import openssh
+from .openssh import Port
+
+_PAUSE_SECS = 1
+
+
+def in_foreground(job_id: str, ports: Sequence[Port], flags: Sequence[str] = (), line: str | None = None) -> int:
+    """Blocks, and returns the exit code as a shell gives it."""
+    for port in ports:
+        say(port.text())
+    # Ctrl-C is for OpenSSH.
+    usual = signal.signal(signal.SIGINT, lambda *_: None)
+    try:
+        code = subprocess.run(openssh.command(job_id, ports, flags, line)).returncode
+    finally:
+        signal.signal(signal.SIGINT, usual)
+    return code if code >= 0 else 128 - code
+
+
+async def forward_ports(transport: Transport, run: Run, ports: Sequence[Port]) -> None:
+    """Until it is cancelled. It connects again after the death of a node, and to each further attempt."""
+    told = ""
+    while True:
+        await asyncio.sleep(_PAUSE_SECS)
+        try:
+            if (await read(transport, run.id)).state != "running":
+                continue
+            async with _forwarding(run.id, ports) as ssh:
+                told = _tell_if_new("\n".join(port.text() for port in ports), told)
+                await ssh.wait()
+        except CiroError as error:
+            with contextlib.suppress(CiroError):
+                if (await read(transport, run.id, wait="terminal", timeout_secs=_PAUSE_SECS)).state == "running":
+                    told = _tell_if_new(f"warning: no port is forwarded now: {error.detail}", told)
+
+
+def _tell_if_new(text: str, told: str) -> str:
+    if text != told:
+        say(text)
+    return text
+
+
+@contextlib.asynccontextmanager
+async def _forwarding(job_id: str, ports: Sequence[Port]) -> AsyncIterator["asyncio.subprocess.Process"]:
+    """Yields OpenSSH when it listens. `cat` ends with its input, so the connection ends if this process is killed."""
+    command = openssh.command(job_id, ports, ["-T"], "echo && cat >/dev/null")
+    with tempfile.TemporaryFile() as errors:
+        ssh = await asyncio.create_subprocess_exec(
+            *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors
+        )
+        try:
+            if not (ssh.stdout and await ssh.stdout.read(1)):
+                errors.seek(0)
+                raise CiroError(
+                    "no_forward", errors.readline(500).decode(errors="replace").strip().removeprefix("ciro: ")
+                )
+            yield ssh
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                ssh.kill()
+            await ssh.communicate()

@@ -1,0 +1,47 @@
+"""An open shell while nodes die and tokens end."""
+
+import json
+
+import pytest
+from conftest import running, until
+from run_user import Terminal, User
+
+pytestmark = pytest.mark.long
+
+
+def test_a_shell_survives_the_leader_and_its_background_process_survives_its_node(tmp_path):
+    with running(tmp_path / "network", 5, "--workers", 1) as devnet:
+        user, nodes = User(devnet, tmp_path), devnet.nodes()
+        number, follower = next((at, node) for at, node in enumerate(nodes, 1) if node["role"] == "follower")
+        user.env["CIRO_NODE"] = f"{follower['api']},{user.env['CIRO_NODE']}"
+        user.run("--detach", "sleep", "600")
+        with Terminal(user, "ssh", user.name) as terminal:
+            terminal.type("mark=41; nohup sleep 601 >/dev/null & echo $! >pid; echo $((mark + 1))\n", "42")
+            devnet("kill-leader")
+            until(lambda: any(node["role"] == "leader" for node in devnet.nodes()))
+            terminal.type("echo $((mark + 2))\n", "43")
+            devnet("kill", number)
+            assert terminal.wait() == 255 and "connect again" in terminal.shown
+        assert user("ssh", "--", "tr '\\0' ' ' </proc/$(cat pid)/cmdline").stdout == "sleep 601 "
+        assert user.job()["attempt"] == 1
+        user("cancel", user.name)
+
+
+def test_only_the_jobs_own_client_enters_and_only_while_its_token_is_valid(tmp_path):
+    with running(tmp_path / "network", 1, "--workers", 1, "--secure") as devnet:
+        user = User(devnet, tmp_path)
+        rights = {"ann": "submit", "ben": "submit", "reader": "read", "chief": "admin"}
+        tokens = {
+            name: devnet.administer("token", "create", "--name", name, "--can", it) for name, it in rights.items()
+        }
+        user.env["CIRO_TOKEN"] = tokens.pop("ann")
+        user.run("--detach", "sleep", "600")
+        job = json.loads(devnet.administer("--json", "job", "get", user.name))["id"]
+        for token in tokens.values():
+            assert user("ssh", job, "--", "echo inside", code=None, CIRO_TOKEN=token).stdout == ""
+        with Terminal(user, "ssh", user.name) as terminal:
+            terminal.type("echo $((6 * 7))\n", "42")
+            devnet.administer("token", "revoke", user.env["CIRO_TOKEN"].split("_")[2])
+            assert terminal.wait() == 255
+        assert "ann" in next(line for line in devnet.administer("audit").splitlines() if job[-8:] in line)
+        devnet.administer("job", "cancel", job)
