@@ -441,15 +441,20 @@ kill_leader() {
   [ "${API:-}" != "$(api_of "$KILLED")" ] || warn 'API and CIRO_NODE name the killed node: run eval "$(scripts/devnet.sh env)" again'
 }
 
-down() {
+stop_all() { # worker|node
   local dir
   local -a waiting=()
-  [ -d "$RUN" ] || { say "nothing to stop in $RUN"; return 0; }
   while read -r dir; do
     stop_process "$dir/pid" "$STOP_SECS" &
     waiting+=($!)
-  done < <(members worker; members node)
-  [ ${#waiting[@]} -gt 0 ] && wait "${waiting[@]}"
+  done < <(members "$1")
+  [ ${#waiting[@]} -eq 0 ] || wait "${waiting[@]}"
+}
+
+down() {
+  [ -d "$RUN" ] || { say "nothing to stop in $RUN"; return 0; }
+  stop_all worker # before the nodes, which take their last checkpoints
+  stop_all node
   stop_kafka # after the nodes, which take their leave of it
   stop_chain
   stop_observers
