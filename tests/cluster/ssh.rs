@@ -193,6 +193,25 @@ async fn pipes_are_limited_and_end_with_their_input_their_attempt_their_worker_a
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clients_job_always_needs_its_token_and_other_jobs_close_when_tokens_become_required() {
+    let mut cluster = Cluster::start(1, 0).await;
+    cluster.add_worker_with(WORKER);
+    cluster.log_in().await;
+    let (alice, nobody) = (client_with(&cluster, "alice", "submit"), cluster.client.with_token(""));
+    let own = running(&alice, "open", json!({"ssh": "allowed"})).await;
+    assert_eq!(refusal(&nobody, &own).await, "not_own_job");
+    let socket = enter(&alice, 0, &own).await;
+    cluster.cli(0, &["token", "rotate", id_of(&alice.token()), "--grace", "0s"]);
+    assert!(socket.until_closed().await.1.contains("another secret"));
+
+    let unowned = running(&nobody, "open", json!({"ssh": "allowed"})).await;
+    let socket = enter(&nobody, 0, &unowned).await;
+    cluster.cli(0, &["access", "require"]);
+    assert!(socket.until_closed().await.1.contains("requires tokens"));
+    assert_eq!(refusal(&cluster.client, &unowned).await, "not_own_job");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pipe_through_a_follower_outlives_the_leader() {
     let mut cluster = Cluster::start(3, 0).await;
     cluster.add_worker_with(WORKER);

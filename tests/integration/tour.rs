@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 27] = [
+const REFUSED: [(&str, &str); 28] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
@@ -23,6 +23,7 @@ const REFUSED: [(&str, &str); 27] = [
     ("GET /history/check", "no_history"),
     ("GET /history/stats", "no_history"),
     ("GET /jobs/{id}/kept", "unknown_file"),
+    ("GET /jobs/{id}/ssh", "ssh_not_permitted"),
     ("GET /kafka/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("POST /access/login", "unknown_invitation"),
     ("POST /blockchain/dead-letter-queue/{id}/retry", "unknown_dead_letter"),

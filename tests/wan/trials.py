@@ -11,10 +11,11 @@ import itertools
 import os
 import signal
 import statistics
+import subprocess
 import sys
 import time
 
-from wan import World, job, until
+from wan import HERE, World, inside, job, until
 
 REGIONS = {(0, 1): 80, (0, 2): 150, (1, 2): 250}
 NODES = [0, 1, 2]
@@ -25,6 +26,10 @@ builtin = "noop"
 
 [jobs.script]
 command = ["sh"]
+
+[jobs.shell]
+command = ["sh", "{input}"]
+ssh = true
 """
 
 
@@ -207,6 +212,59 @@ def outputs():
                  f'{rate:.2f} MB/s{share}; a job meanwhile: {other_job:.1f} s')
 
 
+def ssh(world, id, command, most='', **streams):
+    """OpenSSH on the node's host. Its pipe is read for `most` bytes."""
+    proxy = f'ProxyCommand={sys.executable} -B {HERE}/proxy_command.py {id} {most}'
+    options = ['StrictHostKeyChecking=no', 'UserKnownHostsFile=/dev/null', 'LogLevel=ERROR', 'BatchMode=yes', proxy]
+    words = ['ssh', '-F', '/dev/null', *[word for option in options for word in ('-o', option)], 'job', command]
+    streams = {'stdin': subprocess.DEVNULL, 'stdout': subprocess.DEVNULL, **streams}
+    world.processes.append(subprocess.Popen(['ip', 'netns', 'exec', world.space(0), *words], bufsize=0, **streams))
+    return world.processes[-1]
+
+
+def pipes_over(world, transport):
+    world.ip(world.space(1), 'route change 198.18.0.0/15 dev wan congctl cubic')
+    with inside(world.space(0)), open('/proc/sys/net/ipv4/tcp_wmem', 'w') as file:
+        file.write('4096 16384 262144')  # or the kernel would take all that an unread pipe has
+    start_node(world)
+    world.path(0, 1, 150)
+    world.table.up_kbit[1] = 5000
+    port = {'quic': 'udp/4001/quic-v1', 'tcp': 'tcp/4001'}[transport]
+    start_worker(world, 1, [f'/ip4/{world.address(0)}/{port}/p2p/{world.get(0, "/status")["node_id"]}'])
+    id = world.submit(0, 'shell', b'sleep 600', ssh='required')[1]['id']
+    assert until(60, lambda: world.get(0, f'/jobs/{id}')['state'] == 'running')
+    assert [peer['transport'] for peer in world.get(0, '/network/peers')['peers']] == [transport]
+    keys = ssh(world, id, 'cat', stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+
+    def echo():
+        assert keys.stdin.write(b'k') and keys.stdout.read(1) == b'k'
+
+    idle = min(timed(echo) for _ in range(3))
+    for _ in range(4):
+        ssh(world, id, 'cat /dev/zero', 50_000)
+    with open(f'{world.dir}/download', 'wb') as file:
+        full = ssh(world, id, 'cat /dev/zero', stdout=file)
+    echoes, jobs, sizes = [], [], []
+    for _ in range(2):  # the unread pipes fill up in the first period
+        end = time.monotonic() + 13
+        while time.monotonic() < end:
+            echoes += [timed(echo) for _ in range(4)]
+            jobs.append(timed(lambda: run(world, 'noop')))
+        sizes.append((time.monotonic(), os.path.getsize(file.name)))
+    assert '\nciro_pipes 6.0\n' in world.get(0, '/metrics') and full.poll() is None, 'a pipe has ended'
+    assert 'worker is offline' not in world.log('node-0')
+    share = (sizes[1][1] - sizes[0][1]) / (sizes[1][0] - sizes[0][0]) / 625_000
+    show(f'four unread pipes and a full one over {transport}, at 150 ms and 5 Mbit/s',
+         f'{share:.0%} of the link; an echo {statistics.median(echoes):.2f} s, at most {max(echoes):.2f} s, and '
+         f'{idle:.2f} s when idle; a job {statistics.median(jobs):.1f} s, at most {max(jobs):.1f} s')
+
+
+def pipes():
+    for transport in 'quic', 'tcp':
+        with World(2) as world:
+            pipes_over(world, transport)
+
+
 def breaks():
     with World(3) as world:
         start_node(world)
@@ -268,7 +326,7 @@ def addresses():
 
 
 if __name__ == '__main__':
-    in_order = [regions, failover, cheapest, throughput, busy, outputs, breaks, addresses]
+    in_order = [regions, failover, cheapest, throughput, busy, outputs, pipes, breaks, addresses]
     trials = {trial.__name__: trial for trial in in_order}
     if unknown := set(sys.argv[1:]) - set(trials):
         sys.exit(f'unknown trial {unknown.pop()}: expected one of {", ".join(trials)}')

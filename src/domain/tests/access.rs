@@ -65,6 +65,12 @@ impl Log {
         reply
     }
 
+    fn raise_to(&mut self, level: u32) {
+        for to in self.state.level() + 1..=level {
+            self.raw(Command::RaiseLevel { to }).unwrap();
+        }
+    }
+
     fn by(&mut self, caller: Caller, command: Command) -> Reply {
         self.raw(Command::ByClient { caller, command: Box::new(command) })
     }
@@ -211,7 +217,7 @@ fn connections_into_jobs_are_in_the_audit_and_a_flood_displaces_only_connections
     log.by(shown(1), job(1)).unwrap();
     let enter = || Command::Enter { job: JobId([1; 16]), attempt: 1 };
     assert!(matches!(log.by(shown(1), enter()), Err(Rejection::Invalid(_))), "below its level");
-    log.raw(Command::RaiseLevel { to: RUNS }).unwrap();
+    log.raise_to(RUNS);
     log.by(nobody(), enter()).unwrap();
 
     let flood = vec![Command::ByClient { caller: shown(1), command: enter().into() }; AUDITED_PER_CALLER_MAX + 9];
@@ -228,9 +234,10 @@ fn connections_into_jobs_are_in_the_audit_and_a_flood_displaces_only_connections
 }
 
 #[test]
+#[ignore = "scripts/test.sh --all: it takes seconds"]
 fn the_connections_of_many_callers_fill_only_a_part_of_the_audit() {
     let mut log = Log::new();
-    log.raw(Command::RaiseLevel { to: RUNS }).unwrap();
+    log.raise_to(RUNS);
     log.access(LOCAL, create(1, &[Right::Submit], None)).unwrap();
     let enter = Command::Enter { job: JobId([1; 16]), attempt: 1 };
     let by = |n: usize| Command::ByClient { caller: shown(n as u8), command: enter.clone().into() };
