@@ -25,6 +25,7 @@ RUN=$ROOT/run/test-$$
 . scripts/test/examples.sh
 . scripts/test/guest.sh
 . scripts/test/guest_kept.sh
+. scripts/test/guest_ssh.sh
 . scripts/test/isolated.sh
 . scripts/test/brokers.sh
 . scripts/test/compose.sh
@@ -116,7 +117,7 @@ step_go() {
 # Nodes and workers in network namespaces, over far, slow and lossy links.
 step_wan() {
   unshare --net true 2>/dev/null || skip 'network namespaces need root' || return
-  need_tools python3 ip:iproute2 nft:nftables conntrack && debug_programs || return
+  need_tools python3 ip:iproute2 nft:nftables conntrack ssh:openssh-client && debug_programs || return
   python3 -B tests/wan/trials.py
 }
 

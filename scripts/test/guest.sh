@@ -40,7 +40,7 @@ open_guest() {
 # from_guide HEADING FLAGS: with this node and image, and with the defaults for the questions of `setup`.
 from_guide() {
   commands_under docs/guides/earn.md "$1" |
-    sed "s|node-1.example|$GUEST_NODE|; /ciro-worker setup/s|\$| --images localhost/ --yes --overwrite --memory 1536m $2|"
+    sed "s|node-1.example|$GUEST_NODE|; /ciro-worker setup/s|\$| --images localhost/ --ssh yes --yes --overwrite --memory 1536m $2|"
 }
 
 # ------------------------------------------------------------------- services
@@ -85,7 +85,7 @@ follow_advice() {
 
 # --------------------------------------------------------------------- checks
 
-serves() { runs_jobs && keeps_containers && with_kept_container survives_reboot; }
+serves() { runs_jobs && enters_container && keeps_containers && with_kept_container survives_reboot; }
 
 runs_jobs() {
   local job

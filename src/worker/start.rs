@@ -411,8 +411,7 @@ impl Resources {
             register,
             tasks: tasks.clone(),
         };
-        let (leave, grace) = (settings.leave, settings.shutdown_grace);
-        let agent = Agent::new(settings, parts);
+        let (leave, grace, agent) = (settings.leave, settings.shutdown_grace, Agent::new(settings, parts));
         RunningWorker { agent, agent_inputs, coordinator_client, registration: registered, leave, grace }
     }
 }

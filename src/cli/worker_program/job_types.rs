@@ -148,3 +148,33 @@ fn working_engine(draft: &Draft, flags: &Setup, runtime: &Runtime) -> Result<Opt
 fn container_type(images: &str) -> Value {
     Table::from_iter([("images".to_owned(), list(images).into())]).into()
 }
+
+#[cfg(test)]
+mod tests {
+    use ciro_worker::config::args::{Args, Command};
+    use clap::Parser as _;
+
+    use super::*;
+
+    /// The types that allow SSH after the question.
+    fn allowing(jobs: &Table, flags: &[&str]) -> Result<Vec<String>, String> {
+        let args = Args::parse_from([&["ciro-worker", "setup", "--yes"], flags].concat());
+        let Some(Command::Setup(flags)) = args.command else { unreachable!() };
+        let mut draft = Draft(Table::from_iter([("jobs".to_owned(), jobs.clone().into())]));
+        draft.set("network", "coordinators", vec!["127.0.0.1"]);
+        let mut interview = Interview { draft, takes_defaults: flags.yes };
+        ask_ssh(&mut interview, &flags).map_err(|failure| failure.to_string())?;
+        let capabilities = interview.draft.check()?.capabilities;
+        Ok(capabilities.job_types.iter().filter(|kind| capabilities.allows_ssh(kind)).cloned().collect())
+    }
+
+    #[test]
+    fn only_its_own_flag_allows_ssh_and_only_for_types_with_code_of_clients() {
+        let mut jobs = toml! { wasm = { builtin = "wasm" } };
+        assert!(allowing(&jobs, &["--ssh", "yes"]).unwrap_err().contains("--run-here"));
+        jobs.extend(toml! { sh = { command = ["sh"], runs_client_code = true } });
+        assert_eq!(allowing(&jobs, &[]), Ok(vec![]));
+        assert_eq!(allowing(&jobs, &["--ssh", "no"]), Ok(vec![]));
+        assert_eq!(allowing(&jobs, &["--ssh", "yes"]), Ok(vec!["sh".to_owned()]));
+    }
+}
