@@ -39,9 +39,11 @@ def test_only_the_jobs_own_client_enters_and_only_while_its_token_is_valid(tmp_p
         job = json.loads(devnet.administer("--json", "job", "get", user.name))["id"]
         for token in tokens.values():
             assert user("ssh", job, "--", "echo inside", code=None, CIRO_TOKEN=token).stdout == ""
+        own = user.env["CIRO_TOKEN"].split("_")[2]
         with Terminal(user, "ssh", user.name) as terminal:
             terminal.type("echo $((6 * 7))\n", "42")
-            devnet.administer("token", "revoke", user.env["CIRO_TOKEN"].split("_")[2])
+            devnet.administer("token", "revoke", own)
             assert terminal.wait() == 255
-        assert "ann" in next(line for line in devnet.administer("audit").splitlines() if job[-8:] in line)
+        (entered,) = (line for line in devnet.administer("audit").splitlines() if "job_ssh" in line)
+        assert own in entered and job in entered
         devnet.administer("job", "cancel", job)
