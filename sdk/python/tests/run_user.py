@@ -38,6 +38,20 @@ except KeyboardInterrupt:
     pathlib.Path("interrupted.txt").write_text(str(epoch))
     raise
 """
+# At SIGINT or SIGTERM it needs 4 seconds to write the file that its argument names.
+SLOW_SAVER = """
+import signal, sys, time
+def save(*_):
+    with open(sys.argv[1], "w") as file:
+        time.sleep(4)
+        file.write("whole")
+    sys.exit()
+if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:
+    signal.signal(signal.SIGINT, save)
+signal.signal(signal.SIGTERM, save)
+print("training", flush=True)
+time.sleep(600)
+"""
 
 
 class User:

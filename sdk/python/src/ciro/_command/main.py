@@ -11,7 +11,7 @@ from types import ModuleType
 from typing import NoReturn
 
 from .._errors import CiroError
-from .._runs.on_worker._ciro_run.plan import FAILED
+from .._runs.on_worker._ciro_run.plan import FAILED, INTERRUPTED
 from .._runs.screen import say
 from .._transport import log
 
@@ -34,7 +34,6 @@ _EXAMPLES = """examples:
   ciro run --gpus 1 python train.py --lr 0.1
 
 `ciro COMMAND --help` has the options. `ciro-coordinator` has all other commands, and shares the login."""
-_INTERRUPTED = 130
 
 
 class Parser(argparse.ArgumentParser):
@@ -59,7 +58,7 @@ def main(argv: list[str] | None = None) -> int:
     except OSError as error:
         say(f"error: {error}")
     except KeyboardInterrupt:
-        return _INTERRUPTED
+        return INTERRUPTED
     return FAILED
 
 
@@ -96,7 +95,12 @@ def _parse(argv: list[str]) -> argparse.Namespace:
 def _parse_for(module: ModuleType, parser: argparse.ArgumentParser, words: list[str]) -> argparse.Namespace:
     module.add_arguments(parser)
     end = words.index("--") if "--" in words and hasattr(module, "TAKES_REST") else len(words)
-    return parser.parse_args(words[:end], argparse.Namespace(main=module.main, rest=words[end + 1 :]))
+    known = argparse.Namespace(main=module.main, rest=words[end + 1 :])
+    arguments, unknown = parser.parse_known_args(words[:end], known)
+    if unknown:
+        advice = ". A command stands after --" * hasattr(module, "TAKES_REST")
+        parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
+    return arguments
 
 
 def _version() -> str:

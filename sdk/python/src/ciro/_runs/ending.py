@@ -13,12 +13,12 @@ from . import fetch
 from .fetch import Fetched
 from .money import Currency
 from .on_worker._ciro_run.names import some
-from .on_worker._ciro_run.plan import FAILED, LOG
+from .on_worker._ciro_run.plan import FAILED, INTERRUPTED, LOG
 from .run import Run, time_of
 from .screen import counted, duration_text, say, size_text
 
-# As `timeout` and a shell give them.
-TIMED_OUT, INTERRUPTED = 124, 130
+# As `timeout` gives it.
+TIMED_OUT = 124
 _LOST = ("worker_lost", "worker_restarted", "worker_forgot", "lease_expired", "lease_lost")
 _KILLED = 137
 _TAIL_BYTES = 4096
@@ -52,9 +52,8 @@ def outcome_of(run: Run) -> Outcome:
     if exit_code:
         return Outcome(f"exit code {exit_code}", f"has failed with exit code {exit_code}", exit_code)
     if code == "timeout":
-        return Outcome(
-            "timed out", "has reached its timeout", TIMED_OUT, "--timeout gives it more time, within --max-price."
-        )
+        hint = "--timeout gives it more time, if --max-price and your balance pay for that."
+        return Outcome("timed out", "has reached its timeout", TIMED_OUT, hint)
     if code == "budget_used":
         return Outcome("price limit reached", "has used up its --max-price", TIMED_OUT)
     if code in _LOST or code == "worker_stopping":
@@ -123,7 +122,7 @@ def _on_missing_module(log: Path) -> str:
         file.seek(max(0, log.stat().st_size - _TAIL_BYTES))
         missing = re.findall(r"No module named '?(\w+)", file.read().decode(errors="replace"))
     package = installed.providers(missing[-1:]).get(missing[-1]) if missing else None
-    advice = "import it in your code, or add it to the requirements"
+    advice = "name it in requirements.txt"
     return f"{package} is installed here, but was not sent: {advice}." if package else ""
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import glob
 import json
 import os
 import shutil
@@ -10,6 +12,9 @@ import sys
 from .plan import HOME, PROJECT, SECRETS, SITE, Plan, Python
 
 _VERSION = f"{sys.version_info[0]}.{sys.version_info[1]}"
+_SOCKET_PATH_MAX = 107
+# Python brings pip as a wheel, which runs as it is. Debian keeps it in the second place.
+_PIP_WHEELS = (f"{os.path.dirname(os.__file__)}/ensurepip/_bundled/pip-*.whl", "/usr/share/python-wheels/pip-*.whl")
 
 
 class Unsuitable(Exception):
@@ -54,12 +59,24 @@ def _directories(scratch: str, outputs: str) -> dict[str, str]:
     return {
         "HOME": home,
         "TMPDIR": temporary,
-        # Without a sandbox, tmux would find the server of another job in /tmp.
-        "TMUX_TMPDIR": temporary,
+        "TMUX_TMPDIR": _for_tmux(temporary),
         "XDG_CACHE_HOME": cache,
         "CUDA_CACHE_PATH": os.path.join(cache, "cuda"),
         "TRITON_CACHE_DIR": os.path.join(cache, "triton"),
     }
+
+
+def _for_tmux(temporary: str) -> str:
+    """Without a sandbox, tmux would find the server of another job in /tmp. It resolves the links in this path."""
+    if len(os.path.realpath(temporary)) + len(f"/tmux-{os.getuid()}/default") <= _SOCKET_PATH_MAX:
+        return temporary
+    directory = f"/tmp/ciro-tmux-{os.urandom(8).hex()}"
+    try:
+        os.mkdir(directory, 0o700)
+    except OSError:
+        return temporary
+    atexit.register(shutil.rmtree, directory, ignore_errors=True)
+    return directory
 
 
 def _make_venv(python: Python, venv: str, site: str, project: str) -> None:
@@ -86,3 +103,14 @@ def _make_venv(python: Python, venv: str, site: str, project: str) -> None:
     with open(os.path.join(packages, "ciro.pth"), "w") as file:
         file.writelines(f"import sys; sys.path.append({path!a})\n" for path in own)
         file.writelines(f"import site; site.addsitedir({path!a})\n" for path in [site, *of_image])
+    _add_pip(venv, packages)
+
+
+def _add_pip(venv: str, packages: str) -> None:
+    """It installs into the run's environment. A pip among the run's own packages comes first."""
+    wheels = [path for pattern in _PIP_WHEELS for path in glob.glob(pattern)]
+    with open(os.path.join(packages, "pip.pth"), "w") as file:
+        file.writelines(f"{path}\n" for path in wheels[:1])
+    for name in ("pip", "pip3"):
+        with open(os.open(os.path.join(venv, "bin", name), os.O_WRONLY | os.O_CREAT, 0o755), "w") as file:
+            file.write('#!/bin/sh\nexec "${0%/*}/python" -m pip "$@"\n')

@@ -26,13 +26,14 @@ END = ".ciro-end"
 # A command takes only the secrets that its job type lists, so all are in this one, as JSON.
 SECRETS = "FUNCTION_SECRETS"
 
-# A shell has the runner's process id in this variable, and ends the run of `ciro shell` with that line.
+# All processes of a run have the runner's process id in this variable. That line ends the run of `ciro shell`.
 RUNNER_PID = "CIRO_RUNNER_PID"
 LOGOUT = f"kill -USR1 ${RUNNER_PID}"
 RECONNECT_SECS = 900
 
 # The exit code for a failure of the runner or the client.
 FAILED = 125
+INTERRUPTED = 130
 
 SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".sh", ".yaml", ".yml", ".toml", ".c", ".cc", ".cpp", ".cu", ".h")
 _PRIVATE = frozenset({".git", ".env", ".envrc", ".netrc", ".ssh", ".aws", "id_rsa", "id_ecdsa", "id_ed25519"})

@@ -11,7 +11,7 @@ import os
 import sys
 
 from . import environment, layout, leftovers, process, sessions
-from .plan import END, FAILED, LOG, PROJECT, End, Plan
+from .plan import END, FAILED, LOG, PROJECT, RUNNER_PID, End, Plan
 
 
 def main(files: str, outputs: str) -> int:
@@ -31,18 +31,16 @@ def _run(plan: Plan, files: str, outputs: str) -> int:
     os.makedirs(directory, exist_ok=True)
     own_names = set(os.listdir(scratch))
 
-    variables["PWD"] = directory
+    variables.update({"PWD": directory, RUNNER_PID: str(os.getpid())})
     host = None if plan["command"] else sessions.Host()
     sessions.describe(scratch, directory, variables)
     if host:
-        ended = process.Ended(host.wait(scratch, plan["idle_secs"]), has_left_processes=False)
+        ended = process.Ended(host.wait(scratch, plan["idle_secs"]), sessions.end_guests())
     else:
         ended = process.run(plan, directory, variables, os.path.join(outputs, LOG))
 
     notes = leftovers.notes_on(files, outputs, variables["TMPDIR"], own_names)
-    if ended.has_left_processes:
-        notes.append("background processes were ended with the command; a script waits for them with `wait`")
-    end: End = {"exit_code": ended.exit_code, "notes": notes}
+    end: End = {"exit_code": ended.exit_code, "notes": notes + ended.notes}
     with open(os.path.join(outputs, END), "w") as file:
         json.dump(end, file)
     return ended.exit_code

@@ -11,15 +11,15 @@ import signal
 import sys
 import time
 
-from .plan import RUNNER_PID
+from . import programs
+from .plan import INTERRUPTED
 
 _POLL_SECS = 0.2
-_INTERRUPTED = 130
 
 
 def describe(scratch: str, directory: str, variables: dict[str, str]) -> None:
     """The variables have the secrets, so the file is only in memory."""
-    fields = [directory, *(f"{name}={value}" for name, value in variables.items()), f"{RUNNER_PID}={os.getpid()}"]
+    fields = [directory, *(f"{name}={value}" for name, value in variables.items())]
     descriptor = os.memfd_create("session")
     with open(descriptor, "wb", closefd=False) as file:
         file.writelines(os.fsencode(field) + b"\0" for field in fields)
@@ -32,7 +32,7 @@ class Host:
     def __init__(self) -> None:
         self._exit_code: int | None = None
         signal.signal(signal.SIGUSR1, lambda *_: self._end(0))
-        signal.signal(signal.SIGTERM, lambda *_: self._end(_INTERRUPTED))
+        signal.signal(signal.SIGTERM, lambda *_: self._end(INTERRUPTED))
 
     def _end(self, exit_code: int) -> None:
         self._exit_code = exit_code
@@ -49,6 +49,23 @@ class Host:
                 print(f"ciro: nobody was connected for {idle_secs // 60} minutes, so the run ends", file=sys.stderr)
                 return 0
         return self._exit_code
+
+
+def end_guests() -> list[str]:
+    """Lets the programs that shells have started save. Returns the notes for the client."""
+    running = _awaited()
+    programs.interrupt_guests()
+    deadline = time.monotonic() + programs.SAVING_SECS
+    while _awaited() and time.monotonic() < deadline:
+        time.sleep(_POLL_SECS)
+    names = ", ".join(sorted({process.name for process in running}))
+    return [f"these were still running, and were interrupted: {names}"] * bool(names) + programs.note_on_late(
+        _awaited()
+    )
+
+
+def _awaited() -> list[programs.Process]:
+    return [process for process in programs.live(None) if process.is_awaited()]
 
 
 def _is_connected(scratch: str) -> bool:
