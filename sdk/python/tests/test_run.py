@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from conftest import PYTHON_IMAGE, running, until
 from proxy import BreakEvery, Proxy
-from run_user import TRAINER, User, read, write
+from run_user import SLOW_SAVER, TRAINER, User, read, write
 
 PRICE = {"CIRO_WORKER__PRICE__PER_CPU_HOUR": "3600000"}
 
@@ -106,6 +106,22 @@ def test_a_cancelled_sweep_and_a_crash_return_what_they_have_written(user):
     user.write({"data/a": ""})
     said = user.run("sh", "-c", "echo best >model; mv data/a moved; kill -SEGV $$", code=139).stderr
     assert user.fetched() == {"model": "best\n"} and "is incomplete" in said and "copies the bytes: moved" in said
+
+
+@pytest.mark.long
+def test_a_timeout_waits_for_a_sweep_that_logs_to_files_and_ends_a_loop_that_goes_on(user):
+    user.write({"save.py": SLOW_SAVER})
+    user.run("--timeout", "5s", "bash", "-c", "python save.py a >/dev/null 2>&1 & wait", code=124)
+    assert user.fetched() == {"a": "whole"}
+    said = user.run("--timeout", "5s", "bash", "-c", "for it in a b; do python save.py $it; done", code=124).stderr
+    assert user.fetched() == {"a": "whole"} and "may not have saved: bash, python" in said
+
+
+def test_what_a_run_lacks_without_an_error_is_named_and_pip_is_there(user):
+    user.write({"a.py": "import os; os.getenv('SEED'), os.environ['RATE'], os.environ['HOME'], os.getenv('UNSET')"})
+    done = user.run("RATE=1", "sh", "-c", r"pip -V; printf '\0'", SEED="7", RATE="2")
+    assert "the code reads SEED, which" in done.stderr and "has binary data" in done.stderr
+    assert done.stdout.startswith("pip ") or PYTHON_IMAGE
 
 
 def test_ctrl_c_lets_the_program_save_and_fetches_that(user):
@@ -214,5 +230,5 @@ def test_a_run_continues_from_its_fetched_directory_when_the_cluster_has_lost_it
 
 @pytest.mark.long
 def test_a_background_process_neither_holds_up_the_run_nor_goes_unnoticed(user):
-    said = user.run("sh", "-c", "sleep 9999 & echo done >result").stderr
+    said = user.run("sh", "-c", "sleep 9999 >/dev/null 2>&1 & echo done >result").stderr
     assert "background processes were ended" in said and user.fetched() == {"result": "done\n"}

@@ -3,6 +3,7 @@
 import contextlib
 import fcntl
 import os
+import shutil
 import socket
 import subprocess
 import urllib.request
@@ -10,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 from conftest import IMAGE, PYTHON_IMAGE, running, until
-from run_user import Terminal, User, read, write
+from run_user import SLOW_SAVER, Terminal, User, read, write
 
 from ciro._runs.on_worker._ciro_run import sessions
 
@@ -145,6 +146,31 @@ def test_a_foreground_program_survives_50_saves(user):
         terminal.interrupt()
         terminal.type("exit\n", until_shown="has completed")
     assert "KeyboardInterrupt" in terminal.shown and "Stopped" not in terminal.shown
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("run", [["shell"], ["run", "sleep", "600"]])
+def test_programs_of_a_shell_may_save_at_a_cancel(user, run):
+    user.write({"save.py": SLOW_SAVER})
+    user(run[0], *user.new_run(), "--detach", *run[1:])
+    with Terminal(user, "ssh", user.name) as terminal:
+        terminal.type("sh -c 'python save.py behind &'; python save.py front\n", until_shown="(?s)training.*training")
+        user("cancel", user.name)
+        terminal.wait()
+    user("fetch", user.name)
+    assert user.fetched() == {"front": "whole", "behind": "whole"} and "it is cancelled" in terminal.shown
+
+
+@pytest.mark.long
+@pytest.mark.skipif(bool(PYTHON_IMAGE) or not shutil.which("tmux"), reason="needs tmux in the job")
+def test_a_program_in_tmux_may_save_at_the_logout(user):
+    user.write({"save.py": SLOW_SAVER})
+    with Terminal(user, "shell", *user.new_run()) as terminal:
+        terminal.type("tmux new -d 'python save.py model'\n")
+        terminal.repeat("tmux capture-pane -p\n", until_shown="training")
+        terminal.type("exit\n", until_shown="were interrupted: python")
+        assert terminal.wait() == 0
+    assert user.fetched() == {"model": "whole"}
 
 
 @pytest.mark.long

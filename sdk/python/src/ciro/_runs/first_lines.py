@@ -28,7 +28,9 @@ def tell_files(root: Path, files: Selection) -> None:
         say(on_withheld(root, files))
     if sum(entry.size() for entry in files.code if entry.size() < _tree.LARGE_BYTES) > _MUCH_CODE_BYTES:
         say("warning: the code is sent again after each change. With --data PATH, a directory stays on the worker.")
-    if keys := [shown(entry.name) for entry in files.code if _has_secret(entry)]:
+    # To read all data would make each start slow.
+    suspects = [*files.code, *(it for tree in files.data.values() for it in tree if it.name.endswith((".pem", ".key")))]
+    if keys := [shown(entry.name) for entry in suspects if _has_secret(entry)]:
         say(f"warning: the worker's owner can read the keys or tokens in {some(keys)}. --exclude leaves them out.")
 
 

@@ -22,9 +22,10 @@ _POLL_SECS = 2
 # After a connection has failed for the transport's whole patience.
 _PAUSE_SECS = 5
 _NO_LOG = ("no_log", "log_unreachable", "unknown_attempt")
-_HINTS = {
-    "price_too_low": "Cancel it, and run it with a higher --max-price or a shorter --timeout.",
-    "balance_low": "A shorter --timeout needs less of the balance.",
+# Each replaces the node's sentence, or adds to it.
+_REASONS = {
+    "price_too_low": "{}\nCancel it, and run it with a higher --max-price or a shorter --timeout.",
+    "balance_low": "your balance does not cover it. It starts when you get credit, or when other jobs release theirs",
 }
 
 
@@ -108,8 +109,8 @@ class Follower:
             if self.run.state == "pending":
                 found = await self._transport.call("GET", f"/jobs/{self.run.id}/explain", patience=0)
                 if found["state"] == "pending":
-                    text = f"{self.run.name} waits: {found['detail']}\n{_HINTS.get(found['reason'], '')}"
-                    self._tell_once(f"{self.run.attempt} {found['reason']}", text.strip())
+                    reason = _REASONS.get(found["reason"], "{}").format(found["detail"])
+                    self._tell_once(f"{self.run.attempt} {found['reason']}", f"{self.run.name} waits: {reason}")
             elif "container" in self.run.job and "pull" not in self._told:
                 status = await self._transport.call("GET", f"/jobs/{self.run.id}/status", patience=0)
                 if "pull" in (status["progress_message"] or ""):

@@ -16,7 +16,7 @@ from .._errors import CiroError
 from .._functions.packages import gpus
 from .._functions.packages.bundle import VERSION
 from .._transport import Transport
-from . import command_line, earlier, first_lines, packages, parcel, placement, run, selection
+from . import command_line, differences, earlier, first_lines, packages, parcel, placement, run, selection
 from .command_line import Placed
 from .money import Funds, funds_of
 from .on_worker._ciro_run.plan import RECONNECT_SECS, RUNNER, SECRETS, Plan, Python
@@ -81,6 +81,8 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
 
     files = selection.select(root, command.named, data, options.exclude, is_private)
     first_lines.tell_files(root, files)
+    if options.command is not None:
+        differences.warn(command, files, options.secrets)
     site = _packages_of(options, root, command, files, place)
     first_lines.tell_packages(site)
     pieces = parcel.pieces_of(files, site.files if site else [], cluster["max_file_bytes"])

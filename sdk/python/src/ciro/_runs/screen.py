@@ -65,16 +65,22 @@ class Output:
     def __init__(self, stream: TextIO) -> None:
         self._stream, self._filter = stream, Filter()
         self._is_raw = stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
-        self._is_in_line = self._has_colour = False
+        self._is_in_line = self._has_colour = self._has_warned = False
         _outputs.append(self)
 
     def write(self, data: bytes) -> None:
         if not self._is_raw:
+            self._warn_of_binary(data)
             data = self._filter.feed(data).encode(self._stream.encoding, "replace")
         if data:
             self._is_in_line = not data.endswith(b"\n")
             self._has_colour |= b"\x1b" in data and not self._is_raw
             self._send(data)
+
+    def _warn_of_binary(self, data: bytes) -> None:
+        if b"\0" in data and not self._has_warned:
+            self._has_warned = True
+            say("warning: the output has binary data, which only `> FILE` and ciro-output.log get unchanged")
 
     def make_way(self) -> None:
         """Lets one of our lines begin at the margin, without a colour."""

@@ -21,12 +21,15 @@ def in_foreground(job_id: str, ports: Sequence[Port], flags: Sequence[str] = (),
     """Blocks, and returns the exit code as a shell gives it."""
     for port in ports:
         say(port.text())
-    # Ctrl-C is for OpenSSH.
-    usual = signal.signal(signal.SIGINT, lambda *_: None)
+    ssh = subprocess.Popen(openssh.command(job_id, ports, flags, line))
+    # Ctrl-C reaches OpenSSH by itself.
+    handlers = {signal.SIGINT: lambda *_: None, signal.SIGTERM: lambda *_: ssh.terminate()}
+    usual = {number: signal.signal(number, handler) for number, handler in handlers.items()}
     try:
-        code = subprocess.run(openssh.command(job_id, ports, flags, line)).returncode
+        code = ssh.wait()
     finally:
-        signal.signal(signal.SIGINT, usual)
+        for number, handler in usual.items():
+            signal.signal(number, handler)
     return code if code >= 0 else 128 - code
 
 
