@@ -6,6 +6,7 @@
 #   scripts/python.sh newest              the quick tests with the newest dependencies that pip resolves
 #   scripts/python.sh install             installs the directory, a wheel and a git URL, each into a new environment
 #   scripts/python.sh bench               jobs per second of `map`, beside `bench e2e`
+#   scripts/python.sh ciro ARGUMENT...    the command `ciro` of this checkout
 #
 # CIRO_BIN_DIR names the programs. By default they are built.
 set -euo pipefail
@@ -97,6 +98,7 @@ case ${1:-} in
     use_programs && newest "${@:2}"
     ;;
   install) install ;;
+  ciro) use_tools && exec python -m ciro "${@:2}" ;;
   bench) use_tools && use_programs && bench ;;
-  *) sed -n '2,10s/^# \?//p' "$0" ;;
+  *) sed -n '2,11s/^# \?//p' "$0" ;;
 esac

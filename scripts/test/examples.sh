@@ -54,14 +54,29 @@ step_engines() {
   CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results,warm}.py
 }
 
-# Runs and shells in a container of Debian, with the real JupyterLab and TensorBoard in Chromium.
+# Runs and shells in a container of Debian on both engines, with the real JupyterLab and TensorBoard in Chromium.
 step_notebooks() {
   local tools
   need_podman && need_tools chromium && debug_programs && tools=$(python_tools browser playwright==1.55.0) || return
   tar -C "$(debian_tree python3)" -c . | command podman import --quiet - localhost/python:3 >/dev/null || return
-  CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 CIRO_TEST_BROWSER_PYTHON=$tools/python \
-    scripts/python.sh test -k 'container or notebooks' tests/test_{run,ssh,ssh_notebooks}.py
+  export CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 CIRO_TEST_BROWSER_PYTHON=$tools/python
+  scripts/python.sh test -k 'container or notebooks' tests/test_{run,ssh,ssh_notebooks}.py &&
+    on_docker scripts/python.sh test -k container tests/test_{run,ssh}.py
 }
+
+# on_docker COMMAND...: the workers that it starts use Docker's daemon, which gets the images of podman.
+on_docker() (
+  local client image docker
+  client=$(scripts/docker.sh fetch) && mkdir "$STORE/docker" || return
+  SITE=$STORE docker=("$client/docker" "--host=unix://$STORE/docker/docker.sock")
+  unshare --mount scripts/docker.sh "$STORE/docker" >"$STORE/docker.log" 2>&1 &
+  trap 'kill $!; wait' EXIT
+  within 120 'Docker answers' "${docker[@]}" ps || return
+  for image in "$CIRO_TEST_IMAGE" "$CIRO_TEST_PYTHON_IMAGE"; do
+    command podman save --quiet "$image" | "${docker[@]}" load --quiet || return
+  done
+  CIRO_WORKER__CONTAINERS__ENGINE=${docker[0]},${docker[1]} "$@"
+)
 
 # Prints the path of an archive of Debian with Python, and with a model in root's cache, as a build leaves it.
 model_tree() {

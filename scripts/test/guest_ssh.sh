@@ -5,9 +5,7 @@
 into_job() { timeout 1800 "$1" -F "$SITE/ssh_config" "${@:2}"; }
 
 configure_ssh() {
-  local tools
-  tools=$(python_tools connect "$ROOT/sdk/python") || return
-  printf '%s\n' "ProxyCommand env 'PYTHONPATH=$ROOT/sdk/python/src' '$tools/python' -B -m ciro connect %h" \
+  printf '%s\n' "ProxyCommand '$ROOT/scripts/python.sh' ciro connect %h" \
     'StrictHostKeyChecking no' 'UserKnownHostsFile /dev/null' 'LogLevel ERROR' >"$SITE/ssh_config"
 }
 
