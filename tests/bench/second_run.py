@@ -50,6 +50,7 @@ def sshd(directory: Path) -> Iterator[str]:
         port = free.getsockname()[1]
     Path("/run/sshd").mkdir(exist_ok=True)
     settings = [f"ListenAddress=127.0.0.1:{port}", f"AuthorizedKeysFile={key}.pub", "StrictModes=no", "PidFile=none"]
+    settings.append("Subsystem=sftp internal-sftp")
     command = ["/usr/sbin/sshd", "-D", "-f", os.devnull, "-h", str(key), *(f"-o{it}" for it in settings)]
     with subprocess.Popen(command) as server:
         try:
