@@ -68,10 +68,10 @@ step_notebooks() {
 on_docker() (
   local client image docker
   client=$(scripts/docker.sh fetch) && mkdir "$STORE/docker" || return
-  SITE=$STORE docker=("$client/docker" "--host=unix://$STORE/docker/docker.sock")
+  docker=("$client/docker" "--host=unix://$STORE/docker/docker.sock")
   unshare --mount scripts/docker.sh "$STORE/docker" >"$STORE/docker.log" 2>&1 &
   trap 'kill $!; wait' EXIT
-  within 120 'Docker answers' "${docker[@]}" ps || return
+  SITE=$STORE within 120 'Docker answers' "${docker[@]}" ps || return
   for image in "$CIRO_TEST_IMAGE" "$CIRO_TEST_PYTHON_IMAGE"; do
     command podman save --quiet "$image" | "${docker[@]}" load --quiet || return
   done
