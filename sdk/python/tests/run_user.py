@@ -44,6 +44,7 @@ import signal, sys, time
 def save(*_):
     with open(sys.argv[1], "w") as file:
         time.sleep(4)
+        print("saving", flush=True)
         file.write("whole")
     sys.exit()
 if signal.getsignal(signal.SIGINT) != signal.SIG_IGN:

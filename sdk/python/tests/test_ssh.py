@@ -151,10 +151,12 @@ def test_a_foreground_program_survives_50_saves(user):
 @pytest.mark.long
 @pytest.mark.parametrize("run", [["shell"], ["run", "sleep", "600"]])
 def test_programs_of_a_shell_may_save_at_a_cancel(user, run):
-    user.write({"save.py": SLOW_SAVER})
+    script = "trap 'sleep 6; printf whole >behind; exit' TERM; echo training; while :; do sleep 0.1; done"
+    front = 'env -i "$(command -v python)" save.py front | tee /dev/null'
+    user.write({"save.py": SLOW_SAVER, "trap.sh": script})
     user(run[0], *user.new_run(), "--detach", *run[1:])
     with Terminal(user, "ssh", user.name) as terminal:
-        terminal.type("sh -c 'python save.py behind &'; python save.py front\n", until_shown="(?s)training.*training")
+        terminal.type(f"sh -c 'bash trap.sh &'; {front}\n", until_shown="(?s)training.*training")
         user("cancel", user.name)
         terminal.wait()
     user("fetch", user.name)
@@ -168,7 +170,7 @@ def test_a_program_in_tmux_may_save_at_the_logout(user):
     with Terminal(user, "shell", *user.new_run()) as terminal:
         terminal.type("tmux new -d 'python save.py model'\n")
         terminal.repeat("tmux capture-pane -p\n", until_shown="training")
-        terminal.type("exit\n", until_shown="were interrupted: python")
+        terminal.type("exit\n", until_shown="got SIGINT: python")
         assert terminal.wait() == 0
     assert user.fetched() == {"model": "whole"}
 

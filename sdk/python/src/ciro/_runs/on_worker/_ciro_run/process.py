@@ -105,11 +105,12 @@ class _Group:
     def __init__(self, pid: int) -> None:
         self.pid = pid
         self.interrupted_at: float | None = None
+        self.notes: list[str] = []
 
     def interrupt(self) -> None:
         self.interrupted_at = self.interrupted_at or time.monotonic()
         self.send(signal.SIGINT)
-        programs.interrupt_guests()
+        self.notes += programs.interrupt_guests()
 
     def own(self) -> list[programs.Process]:
         return [process for process in programs.live(self.pid) if not process.is_guest]
@@ -138,14 +139,14 @@ def _copy_until_end(group: _Group, streams: dict[int, int], log: int, outputs: s
     while (exit_code := _reap(group.pid)) is None:
         _copy_ready(streams, log)
         if group.is_late() and (killed := group.kill_unless_writing(outputs)):
-            return Ended(INTERRUPTED, programs.note_on_late(killed))
+            return Ended(INTERRUPTED, group.notes + programs.note_on_late(killed))
     _copy_while(lambda: streams or group.own(), time.monotonic() + _LINGER_SECS, streams, log)
     if group.interrupted_at is None:
         return Ended(exit_code, [_LEFT_NOTE] if streams or group.own() else [])
     # A shell makes the processes that it starts with & ignore SIGINT.
     group.send(signal.SIGTERM)
     _copy_while(lambda: streams or group.awaited(), group.interrupted_at + programs.SAVING_SECS, streams, log)
-    return Ended(exit_code, programs.note_on_late(group.awaited()))
+    return Ended(exit_code, group.notes + programs.note_on_late(group.awaited()))
 
 
 def _copy_while(goes_on: Callable[[], object], deadline: float, streams: dict[int, int], log: int) -> None:

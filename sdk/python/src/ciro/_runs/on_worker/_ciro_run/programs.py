@@ -1,7 +1,7 @@
 """Finds the processes of a run, and asks them to end.
 
-Those of the command are in its group, or have the runner's mark in their environment. *Guests* come from SSH, and have
-the server's variable too.
+Those of the command are in its group, or have the runner's mark in their environment. *Guests* are the descendants of
+the attempt's SSH servers, which adopt their orphans.
 """
 
 from __future__ import annotations
@@ -15,49 +15,71 @@ from .plan import RUNNER_PID
 
 # After an interrupt, programs may save for this long, which leaves the runner a part of the worker's grace.
 SAVING_SECS = 25
-_GUEST = b"CIRO_SSH=1"
 # A signal would make them hang up the programs inside.
 _MULTIPLEXERS = ("tmux", "tmux: server", "tmux: client", "screen")
-_SHELLS = ("sh", "ash", "bash", "dash", "fish", "zsh")
+# They end with their input. A program that prints while it saves needs them until then.
+_FILTERS = ("tee",)
 
 
 class Process(NamedTuple):
     pid: int
     name: str
-    is_guest: bool
-    ignores_interrupt: bool
+    parent: int
+    group: int
+    # One bit for each signal.
+    ignored: int
+    variables: list[bytes]
+    is_guest: bool = False
+
+    def ignores(self, number: int) -> bool:
+        return bool(self.ignored & (1 << (number - 1)))
 
     def is_awaited(self) -> bool:
-        return not (self.is_guest and self.name in _MULTIPLEXERS + _SHELLS)
+        """Not so an interactive shell, which ignores the signals of job control."""
+        is_interactive = self.ignores(signal.SIGTSTP) and self.ignores(signal.SIGTTOU)
+        return not (self.is_guest and (is_interactive or self.name in _MULTIPLEXERS))
 
 
 def live(group: int | None) -> list[Process]:
-    found = (_process(int(name), group) for name in os.listdir("/proc") if name.isdigit())
-    return [process for process in found if process]
+    found = (_process(int(name)) for name in os.listdir("/proc") if name.isdigit())
+    every = [process for process in found if process]
+    mark = f"{RUNNER_PID}={os.getpid()}".encode()
+    of_server = {b"CIRO_SSH=1", *(f"{name}={os.getenv(name)}".encode() for name in ("CIRO_JOB_ID", "CIRO_ATTEMPT"))}
+    guests = _descendants({it.pid for it in every if of_server <= {*it.variables} and mark not in it.variables}, every)
+    of_run = (it for it in every if it.pid in guests or it.group == group or mark in it.variables)
+    return [process._replace(is_guest=process.pid in guests) for process in of_run]
 
 
-def _process(pid: int, group: int | None) -> Process | None:
+def _descendants(parents: set[int], every: list[Process]) -> set[int]:
+    found: set[int] = set()
+    while parents := {process.pid for process in every if process.parent in parents} - found:
+        found |= parents
+    return found
+
+
+def _process(pid: int) -> Process | None:
+    """None if it has ended, or belongs to another user."""
     try:
         with open(f"/proc/{pid}/environ", "rb") as environment, open(f"/proc/{pid}/stat", "rb") as stat:
             variables, (head, _, tail) = environment.read().split(b"\0"), stat.read().rpartition(b")")
     except OSError:
         return None
-    fields, mark = tail.split(), f"{RUNNER_PID}={os.getpid()}".encode()
-    if not fields or fields[0] == b"Z" or not (mark in variables or int(fields[2]) == group):
+    fields, name = tail.split(), head.partition(b"(")[2].decode(errors="replace")
+    if not fields or fields[0] == b"Z":
         return None
-    name, ignored = head.partition(b"(")[2].decode(errors="replace"), int(fields[30])
-    return Process(pid, name, _GUEST in variables, bool(ignored & (1 << (signal.SIGINT - 1))))
+    return Process(pid, name, int(fields[1]), int(fields[2]), int(fields[30]), variables)
 
 
-def interrupt_guests() -> None:
+def interrupt_guests() -> list[str]:
+    """Returns the notes for the client."""
+    told: dict[str, set[str]] = {}
     for process in live(None):
-        if process.is_guest and process.name not in _MULTIPLEXERS:
-            send(process, signal.SIGTERM if process.ignores_interrupt else signal.SIGINT)
-
-
-def send(process: Process, number: int) -> None:
-    with contextlib.suppress(OSError):
-        os.kill(process.pid, number)
+        if process.is_guest and process.is_awaited() and process.name not in _FILTERS:
+            number = signal.SIGTERM if process.ignores(signal.SIGINT) else signal.SIGINT
+            told.setdefault(number.name, set()).add(process.name)
+            with contextlib.suppress(OSError):
+                os.kill(process.pid, number)
+    return [f"these were still running in a shell, and got {it}: {', '.join(sorted(told[it]))}" for it in sorted(told)]
 
 
 def is_writing(process: Process, directory: str) -> bool:

@@ -53,15 +53,12 @@ class Host:
 
 def end_guests() -> list[str]:
     """Lets the programs that shells have started save. Returns the notes for the client."""
-    running = _awaited()
-    programs.interrupt_guests()
-    deadline = time.monotonic() + programs.SAVING_SECS
+    # The command of the logout ends meanwhile.
+    time.sleep(_POLL_SECS)
+    notes, deadline = programs.interrupt_guests(), time.monotonic() + programs.SAVING_SECS
     while _awaited() and time.monotonic() < deadline:
         time.sleep(_POLL_SECS)
-    names = ", ".join(sorted({process.name for process in running}))
-    return [f"these were still running, and were interrupted: {names}"] * bool(names) + programs.note_on_late(
-        _awaited()
-    )
+    return notes + programs.note_on_late(_awaited())
 
 
 def _awaited() -> list[programs.Process]:
