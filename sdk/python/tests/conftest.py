@@ -89,8 +89,9 @@ def running_apart(directory):
     python = [os.path.realpath(sys.executable), "-S", "{files}/.ciro-packages/ciro_runner.py", "{files}", "{outputs}"]
     hide = Path(__file__).with_name("programs") / "apart.sh"
     command = [*unshare, "sh", str(hide), tempfile.gettempdir(), str(directory), *python]
-    variable = f"CIRO_WORKER__JOBS__PYTHON3_{sys.version_info.minor}__COMMAND"
-    with running(directory, 1, "--workers", 2, **{variable: json.dumps(command)}) as devnet:
+    job_type = f"CIRO_WORKER__JOBS__PYTHON3_{sys.version_info.minor}"
+    variables = {f"{job_type}__COMMAND": json.dumps(command), f"{job_type}__SSH": "false"}
+    with running(directory, 1, "--workers", 2, **variables) as devnet:
         yield devnet
 
 
