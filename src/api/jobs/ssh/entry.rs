@@ -1,4 +1,4 @@
-//! Who may enter a job, and for how long.
+//! Decides which caller may enter a job, and for how long.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl Entry {
         let outlived = async {
             let (mut closed, time) = (pin!(closed), self.attempt_ended(api).await);
             tokio::select! {
-                // What has arrived is still passed on, however slowly the client reads.
+                // The bytes that have arrived are still passed on, however slowly the client reads.
                 () = &mut closed => std::future::pending().await,
                 () = sleep(time) => {}
             }

@@ -1,4 +1,4 @@
-//! What the workers of one job type offer, so that a client knows before it uploads whether its job can be placed.
+//! The offers of one job type's workers, so that a client knows before it uploads whether its job can be placed.
 //!
 //! Invariants
 //!
