@@ -648,7 +648,7 @@ pub struct ItemReply {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CoordinatorRequest {
-    #[prost(oneof = "coordinator_request::Body", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "coordinator_request::Body", tags = "1, 2, 3, 4, 5")]
     pub body: ::core::option::Option<coordinator_request::Body>,
 }
 /// Nested message and enum types in `CoordinatorRequest`.
@@ -664,7 +664,35 @@ pub mod coordinator_request {
         /// only for workers with the feature appraise; answered with an Appraisal
         #[prost(message, tag = "4")]
         Appraise(super::OpenJob),
+        /// only for workers with the feature preempt; answered with a PreemptReply
+        #[prost(message, tag = "5")]
+        Preempt(super::Preempt),
     }
+}
+/// The leader would make room for a waiting job on this worker. It first asks, and then repeats the order until the
+/// attempts have ended, or the reply has a refusal or names an unsaved attempt.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Preempt {
+    #[prost(message, optional, tag = "1")]
+    pub waiting: ::core::option::Option<OpenJob>,
+    /// of jobs with checkpoints, which would give way
+    #[prost(message, repeated, tag = "2")]
+    pub attempts: ::prost::alloc::vec::Vec<AttemptRef>,
+    /// True: the worker saves all of these attempts, and only then hands them back. If one save fails, all continue.
+    #[prost(bool, tag = "3")]
+    pub is_order: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PreemptReply {
+    /// that the worker would make for the waiting job without those attempts; absent with a refusal
+    #[prost(message, optional, tag = "1")]
+    pub bid: ::core::option::Option<Bid>,
+    /// if set, the worker stops no attempt
+    #[prost(message, optional, tag = "2")]
+    pub refusal: ::core::option::Option<Appraisal>,
+    /// their saves for this order have failed, so all attempts continue
+    #[prost(message, repeated, tag = "3")]
+    pub unsaved: ::prost::alloc::vec::Vec<AttemptRef>,
 }
 /// Why the worker does not bid for a job now. Both are empty if it does.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

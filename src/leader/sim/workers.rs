@@ -305,7 +305,7 @@ impl World {
                 };
                 assign.assignments.iter().map(answer).collect()
             }
-            Body::Appraise(_) => vec![],
+            Body::Appraise(_) | Body::Preempt(_) => vec![],
             Body::Renew(renew) => {
                 let running_attempts = &mut self.crew[worker].running_attempts;
                 let mut extend = |one: &proto::Renewal| {

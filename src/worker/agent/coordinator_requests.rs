@@ -31,6 +31,7 @@ const URI_MAX: usize = 4 * 1024;
 pub(super) fn handle(agent: &mut Agent, peer: ciro_domain::PeerId, order: CoordinatorRequest) -> Option<bytes::Bytes> {
     let items: Vec<ItemReply> = match order.body? {
         Body::Appraise(job) => return Some(wire::encode(&agent.appraisal(peer, &job))),
+        Body::Preempt(_) => return None,
         Body::Assign(assign) => {
             bounded(assign.assignments.len())?;
             assign.assignments.into_iter().map(|assignment| answer_to(agent, assignment)).collect()
