@@ -8,6 +8,7 @@ mod bidding;
 mod coordinator_gossip;
 mod coordinator_requests;
 mod pay;
+mod preemption;
 mod room;
 mod ssh;
 mod terms;
@@ -29,6 +30,7 @@ use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
 
 use self::coordinator_gossip::CoordinatorGossip;
+use self::coordinator_requests::Answer;
 use super::Settings;
 use super::machine::Gauge;
 use crate::attempts::attempt::{AttemptRunner, Done};
@@ -238,7 +240,12 @@ impl Agent {
             self.heartbeat_timer.wake(clock::instant());
         }
         match wire::decode(body).and_then(|order| coordinator_requests::handle(self, peer, order)) {
-            Some(answer) => reply.send(answer),
+            Some(Answer::Ready(answer)) => reply.send(answer),
+            Some(Answer::Preemption(preemption)) => {
+                self.parts.tasks.spawn_until_stopped("preemption", async move {
+                    reply.send(preemption.carry_out().await);
+                });
+            }
             None => {
                 self.parts.mesh.penalise(peer, "malformed_order");
                 reply.refuse("malformed order");
@@ -330,6 +337,7 @@ impl Agent {
             }
         }
         self.hand_back_if_due();
+        self.stop_preempted();
         self.follow_kept_processes();
         self.follow_disk();
         self.follow_reload();

@@ -25,6 +25,7 @@ mod pipes;
 mod process;
 mod procfs;
 mod progress;
+mod requested_save;
 mod saver;
 mod secrets;
 mod shared_tree;
@@ -42,7 +43,8 @@ pub use extras::{ClientVariables, Extras};
 pub use http::{ModelRules, Offer, Served, Server};
 pub use output::OutputPolicy;
 pub use process::Program;
-pub use saver::{Checkpoint, Destination, Saved};
+pub use requested_save::{RequestedSave, SaveState};
+pub use saver::{Checkpoint, Destination, Occasion, Outcome, Saved};
 pub use shared_tree::SharedTree;
 pub use warm::{KeepWarm, KeptProcesses, WarmLimits};
 pub use wasm::Sandbox;
@@ -99,7 +101,7 @@ impl Attempt {
 
     /// Adds a line of the worker to the job's log.
     pub(crate) fn tell(&self, message: &str) {
-        self.log.append(crate::files::job_logs::Stream::Stderr, format!("ciro-worker: {message}\n").as_bytes());
+        self.log.tell(message);
     }
 }
 

@@ -3,6 +3,7 @@
 mod admission;
 mod coordinator;
 mod freight;
+mod preemption;
 mod stopping;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -106,7 +106,7 @@ impl Agent {
         drop(gate);
         if is_due {
             let activity = monitor.activity.lock();
-            let saving = activity.running.iter().filter(|(_, job)| job.saves);
+            let saving = activity.running.iter().filter(|(_, job)| job.preemptible.is_some());
             saving.for_each(|(key, _)| running_attempts.stop(*key, Cause::Stopping));
         }
     }

@@ -82,21 +82,30 @@ impl Agent {
 
     /// Why this worker would not bid for a job now.
     pub(super) fn appraisal(&self, asker: PeerId, job: &OpenJob) -> Appraisal {
+        let skip = self.with_capacity(asker, |capacity| self.skip_of(job, capacity));
+        skip.filter(|skip| *skip != Skip::Busy).map(|skip| self.explain(skip, job)).unwrap_or_default()
+    }
+
+    /// The reason for which this worker would make no bid that the job can pay, even with a free slot.
+    pub(super) fn skip_of(&self, job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Option<Skip> {
         let offer = wire::price_from_bytes(&job.max_price).filter(|_| !job.any_price);
-        let skip = match self.with_capacity(asker, |capacity| self.price_of(job, capacity)) {
+        match self.price_of(job, capacity) {
             Ok(price) if offer.is_some_and(|offer| price > offer) => Some(Skip::TooExpensive),
-            price => price.err().filter(|skip| *skip != Skip::Busy),
-        };
+            price => price.err(),
+        }
+    }
+
+    pub(super) fn explain(&self, skip: Skip, job: &OpenJob) -> Appraisal {
         let is_downloaded = !["", ciro_domain::files::SCHEME].contains(&job.input_scheme.as_str());
         let largest = job.shared_download_size.max(if is_downloaded { job.input_size } else { 0 });
         let most = self.settings.transfers.inputs.max_bytes;
-        let text = |skip: Skip| match skip {
+        let text = match skip {
             Skip::Input if largest > most => {
                 format!("have a download of {largest} bytes, while this worker's inputs.max_bytes is {most}")
             }
             _ => skip.text().to_owned(),
         };
-        skip.map(|skip| Appraisal { code: skip.code().to_owned(), text: text(skip) }).unwrap_or_default()
+        Appraisal { text, ..skip.appraisal() }
     }
 
     fn price_of(&self, job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<Price, Skip> {
@@ -107,7 +116,7 @@ impl Agent {
         price.and_then(|price| if self.lacked_room_for(&job.id) { Err(Skip::Disk) } else { Ok(price) })
     }
 
-    fn with_capacity<T>(&self, leader: PeerId, decide: impl FnOnce(&WorkerCapacity<'_>) -> T) -> T {
+    pub(super) fn with_capacity<T>(&self, leader: PeerId, decide: impl FnOnce(&WorkerCapacity<'_>) -> T) -> T {
         let (terms, now) = (self.available_terms(), clock::instant());
         let short_ms = waiting_slots::short_ms(self.parts.mesh.rtt_us(leader));
         let is_short = |kind: &&str| self.run_times.is_short(kind, Duration::from_millis(short_ms.into()));

@@ -1,4 +1,4 @@
-//! Requests of coordinators: assignments, orders to stop, and lease extensions.
+//! Requests of coordinators: assignments, orders to stop, lease extensions, and preemptions.
 //!
 //! Coordinators repeat each request until they get an answer, so handling must be idempotent.
 
@@ -14,6 +14,7 @@ use ciro_domain::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
 use super::Agent;
+use super::preemption::Preemption;
 use crate::attempts::running_attempts::{AssignmentAnswer, Cause, Key};
 use crate::attempts::slots::Turn;
 use crate::cluster::registrar::Registration;
@@ -27,11 +28,21 @@ const UNKNOWN_WORKER: &str = "unknown_worker";
 /// Longest URI of an input, in bytes.
 const URI_MAX: usize = 4 * 1024;
 
-/// Handles a request and returns the encoded reply. `None` if the request is malformed.
-pub(super) fn handle(agent: &mut Agent, peer: ciro_domain::PeerId, order: CoordinatorRequest) -> Option<bytes::Bytes> {
+pub(super) enum Answer {
+    /// The encoded reply.
+    Ready(bytes::Bytes),
+    /// The reply may have to wait for the bid hook.
+    Preemption(Box<Preemption>),
+}
+
+/// Handles a request. Returns `None` if it is malformed.
+pub(super) fn handle(agent: &mut Agent, peer: ciro_domain::PeerId, order: CoordinatorRequest) -> Option<Answer> {
     let items: Vec<ItemReply> = match order.body? {
-        Body::Appraise(job) => return Some(wire::encode(&agent.appraisal(peer, &job))),
-        Body::Preempt(_) => return None,
+        Body::Appraise(job) => return Some(Answer::Ready(wire::encode(&agent.appraisal(peer, &job)))),
+        Body::Preempt(request) => {
+            bounded(request.attempts.len())?;
+            return Some(Answer::Preemption(Box::new(agent.preemption(peer, request)?)));
+        }
         Body::Assign(assign) => {
             bounded(assign.assignments.len())?;
             assign.assignments.into_iter().map(|assignment| answer_to(agent, assignment)).collect()
@@ -46,7 +57,7 @@ pub(super) fn handle(agent: &mut Agent, peer: ciro_domain::PeerId, order: Coordi
         }
     };
     agent.changed();
-    Some(wire::encode(&wire::proto::mesh::v1::CoordinatorReply { items }))
+    Some(Answer::Ready(wire::encode(&wire::proto::mesh::v1::CoordinatorReply { items })))
 }
 
 fn bounded(items: usize) -> Option<()> {
@@ -163,6 +174,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         shared: wire::shared_from_proto(assignment.shared)?,
         shared_uris: assignment.shared_uris.into_iter().map(|it| (it.name, it.value)).collect(),
         save_every: Some(Duration::from_secs(assignment.save_every_secs.into())).filter(|every| !every.is_zero()),
+        requested_save: (assignment.save_every_secs > 0).then(Default::default),
         checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         save_grace: Duration::from_secs(assignment.save_grace_secs.into()),
         may_repeat: assignment.may_repeat,

@@ -112,6 +112,11 @@ impl RunningAttempts {
         }
     }
 
+    /// Whether the attempt runs, and was not told to stop.
+    pub fn continues(&self, key: Key) -> bool {
+        self.running.get(&key).is_some_and(|entry| entry.stop.is_some())
+    }
+
     pub fn stop_all(&mut self, cause: Cause) {
         for key in self.running() {
             self.stop(key, cause);
@@ -163,8 +168,15 @@ impl RunningAttempts {
 
     /// Running jobs as a share of the slots, in permille.
     pub fn load_permille(&self) -> u32 {
-        let load = u64::from(self.busy()) * 1_000 / u64::from(self.room_max.max(1));
-        u32::try_from(load).unwrap_or(1_000).min(1_000)
+        self.room_and_load_without(&[]).1
+    }
+
+    /// The free slots and the load in permille, if these attempts had ended.
+    pub fn room_and_load_without(&self, gone: &[Key]) -> (u32, u32) {
+        let freed = gone.iter().filter_map(|key| self.running.get(key)).filter(|entry| !entry.replaced).count();
+        let busy = self.busy().saturating_sub(u32::try_from(freed).unwrap_or(u32::MAX));
+        let load = u64::from(busy) * 1_000 / u64::from(self.room_max.max(1));
+        (self.room_max.saturating_sub(busy), u32::try_from(load).unwrap_or(1_000).min(1_000))
     }
 
     pub fn running(&self) -> Vec<Key> {

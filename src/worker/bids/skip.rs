@@ -1,5 +1,6 @@
 //! The reasons for which a worker does not bid for an announced job.
 
+use ciro_base::wire::proto::mesh::v1::Appraisal;
 use ciro_domain::matching::Requirement;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +38,10 @@ impl Skip {
     /// Completes the words "jobs that".
     pub fn text(self) -> &'static str {
         self.code_and_text().1
+    }
+
+    pub fn appraisal(self) -> Appraisal {
+        Appraisal { code: self.code().to_owned(), text: self.text().to_owned() }
     }
 
     /// The reason that stands for a [`Requirement`]. A newer node may name one that this worker does not know.

@@ -62,6 +62,8 @@ pub struct Extras {
     /// By their names, once they were fetched.
     pub shared_trees: Vec<(String, Arc<SharedTree>)>,
     pub save_every: Option<std::time::Duration>,
+    /// Set for a job with checkpoints.
+    pub requested_save: Option<Arc<super::RequestedSave>>,
     pub checkpoints_to: Option<super::Destination>,
     /// The time that the job asks for between SIGTERM and SIGKILL.
     pub save_grace: std::time::Duration,

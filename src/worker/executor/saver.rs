@@ -5,7 +5,7 @@
 //! * `outputs` is read only while the job is paused, or before or after its run.
 //! * Nothing is packed after a signal other than SIGTERM has ended the job, since any file may be half written. Only a
 //!   run that has no checkpoint is packed then.
-//! * At intervals, the next checkpoint is packed only when the last one is stored or given up.
+//! * At intervals and on request, the next checkpoint is packed only when the last one is stored or given up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ use ciro_blobs::checkpoint::{Listing, Packed, Stage, Writing};
 use ciro_blobs::outputs::Outputs;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::entrance::Guarded;
 use super::pausable::Pausable;
@@ -57,10 +57,27 @@ pub struct Checkpoint {
     /// The attempt's run time until it was packed.
     pub used: Duration,
     pub left_out: Vec<PathBuf>,
+    pub occasion: Occasion,
+    pub done: oneshot::Sender<Outcome>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    /// An interval has passed, or the program is stopped.
+    Usual,
+    /// The leader would preempt the attempt.
+    Requested,
     /// The program has succeeded, and its result is too small for these outputs.
-    pub is_final: bool,
-    /// Dropped when the checkpoint is stored or given up.
-    pub _done: oneshot::Sender<()>,
+    Final,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The cluster has these outputs, or they are empty.
+    Stored,
+    Failed,
+    /// A requested save was not tried, because the attempt would have no saves left for its end.
+    TooOften,
 }
 
 /// Where the checkpoints of an attempt go.
@@ -83,7 +100,7 @@ pub(super) struct Saver<'a> {
     /// Created when it is first needed.
     stage: Arc<Mutex<Option<Stage>>>,
     /// The end of the last checkpoint's copy.
-    copy: Option<oneshot::Receiver<()>>,
+    copy: Option<oneshot::Receiver<Outcome>>,
     /// The files that were being rewritten at the last look.
     unfinished: BTreeSet<PathBuf>,
     /// The files of a run that are saved although they were being written.
@@ -132,10 +149,13 @@ impl<'a> Saver<'a> {
     /// Saves at the job's interval until `run` ends. After that, nobody enters the job.
     pub async fn during<T>(&mut self, job: &mut impl Pausable, run: impl Future<Output = T>) -> T {
         let (run, entrance) = (pin!(run), self.work.extras.entrance.as_deref());
+        let requested = self.work.extras.requested_save.as_deref();
+        requested.inspect(|requested| requested.set_running(true));
         let Err(end) = match self.work.extras.save_every {
             Some(every) => self.save_until_end(&mut Guarded::new(job, entrance), every, run).await,
             None => Err(run.await),
         };
+        requested.inspect(|requested| requested.set_running(false));
         entrance.inspect(|entrance| entrance.close());
         end
     }
@@ -146,29 +166,83 @@ impl<'a> Saver<'a> {
         every: Duration,
         mut run: Pin<&mut impl Future<Output = T>>,
     ) -> Result<std::convert::Infallible, T> {
-        // Early looks show which files stay open, and which of those only grow. Later, each save is such a look.
         let began = clock::instant();
-        for due in [every / 10, every / 2] {
-            unless_ended(run.as_mut(), sleep(due.saturating_sub(began.elapsed()))).await?;
-            drop(self.pause_when_quiet(job, every / 10, run.as_mut()).await?);
-            job.resume().await;
-        }
-        let mut pause = every.saturating_sub(began.elapsed());
+        // Early looks show which files stay open, and which of those only grow. Later, each save is such a look.
+        let mut looks = [every / 10, every / 2].map(|after| began + after).into_iter().peekable();
+        let mut save_at = began + every;
         loop {
-            unless_ended(run.as_mut(), async { tokio::join!(sleep(pause), self.until_copied()) }).await?;
-            let saved = match self.pause_when_quiet(job, every / 10, run.as_mut()).await? {
-                Ok(listing) => self.save(listing, false).await,
-                Err(why) => Err(why),
-            };
-            job.resume().await;
-            if saved.is_err()
-                && let Ok(end) = timeout(END_NOTICED, run.as_mut()).await
-            {
-                return Err(end);
+            let due = looks.peek().copied().unwrap_or(save_at);
+            let is_requested = unless_ended(run.as_mut(), self.until_due(due)).await?;
+            if is_requested {
+                if self.save_as_requested(job, every, run.as_mut()).await? {
+                    save_at = clock::instant() + every;
+                }
+            } else if looks.next().is_some() {
+                drop(self.pause_when_quiet(job, every / 10, run.as_mut()).await?);
+                job.resume().await;
+            } else {
+                let saved = self.save_running(job, every / 10, Occasion::Usual, run.as_mut()).await?;
+                self.report(saved).await;
+                save_at = clock::instant() + every;
             }
-            self.report(saved).await;
-            pause = every;
         }
+    }
+
+    /// Waits for the last copy, and then for `due` or a request. Returns whether a save is requested.
+    async fn until_due(&mut self, due: Instant) -> bool {
+        self.until_copied().await;
+        let Some(requested) = &self.work.extras.requested_save else {
+            sleep_until(due.into()).await;
+            return false;
+        };
+        tokio::select! {
+            biased;
+            () = requested.until_requested() => true,
+            () = sleep_until(due.into()) => false,
+        }
+    }
+
+    /// Saves for a preemption, and waits until that is stored. Returns whether it takes the place of the interval's save.
+    async fn save_as_requested<T>(
+        &mut self,
+        job: &mut impl Pausable,
+        every: Duration,
+        mut run: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<bool, T> {
+        let wait = (every / 10).min(LAST_WAIT_MAX);
+        let outcome = match self.save_running(job, wait, Occasion::Requested, run.as_mut()).await? {
+            Ok(()) => unless_ended(run, self.until_copied()).await?,
+            // A report to the cluster would use one of the attempt's saves.
+            Err(why) => {
+                self.work.tell(&format!("a checkpoint was not stored: {why}"));
+                None
+            }
+        };
+        if let Some(requested) = &self.work.extras.requested_save {
+            requested.finish(outcome == Some(Outcome::Stored));
+        }
+        Ok(matches!(outcome, Some(Outcome::Stored | Outcome::Failed)))
+    }
+
+    /// Packs the outputs of a job that continues afterwards. The outer error is the job's end.
+    async fn save_running<T>(
+        &mut self,
+        job: &mut impl Pausable,
+        wait: Duration,
+        occasion: Occasion,
+        mut run: Pin<&mut impl Future<Output = T>>,
+    ) -> Result<Result<(), String>, T> {
+        let saved = match self.pause_when_quiet(job, wait, run.as_mut()).await? {
+            Ok(listing) => self.save(listing, occasion).await,
+            Err(why) => Err(why),
+        };
+        job.resume().await;
+        if saved.is_err()
+            && let Ok(end) = timeout(END_NOTICED, run).await
+        {
+            return Err(end);
+        }
+        Ok(saved)
     }
 
     /// The job stays paused, so that it begins no write before SIGTERM reaches it.
@@ -176,7 +250,7 @@ impl<'a> Saver<'a> {
         let Some(every) = self.work.extras.save_every else { return };
         let never = pin!(std::future::pending::<std::convert::Infallible>());
         let Ok(listing) = self.pause_when_quiet(job, (every / 10).min(LAST_WAIT_MAX), never).await;
-        let saved = async { self.save(listing?, false).await }.await;
+        let saved = async { self.save(listing?, Occasion::Usual).await }.await;
         self.report(saved).await;
     }
 
@@ -202,7 +276,7 @@ impl<'a> Saver<'a> {
             // The lines that a log has so far are better than no file.
             self.incomplete = doubtful.extract_if(.., |name| !self.has_version_of(name)).collect();
         }
-        self.save_now(doubtful, false).await;
+        self.save_now(doubtful, Occasion::Usual).await;
     }
 
     fn has_version_of(&self, name: &Path) -> bool {
@@ -228,15 +302,15 @@ impl<'a> Saver<'a> {
         if self.work.extras.takes_parts && self.place.write(is_needed).await.unwrap_or(false) {
             self.work.extras.checkpoints_to.iter().for_each(|to| to.has_final.store(true, Ordering::Relaxed));
             self.until_copied().await;
-            self.save_now(BTreeSet::new(), true).await;
+            self.save_now(BTreeSet::new(), Occasion::Final).await;
             self.until_copied().await;
         }
     }
 
-    async fn save_now(&mut self, doubtful: BTreeSet<PathBuf>, is_final: bool) {
+    async fn save_now(&mut self, doubtful: BTreeSet<PathBuf>, occasion: Occasion) {
         if self.work.extras.save_every.is_some() {
             let listing = self.list(vec![], doubtful).await;
-            let saved = async { self.save(listing?, is_final).await }.await;
+            let saved = async { self.save(listing?, occasion).await }.await;
             self.report(saved).await;
         }
     }
@@ -284,22 +358,22 @@ impl<'a> Saver<'a> {
         self.with_stage(move |stage, max_bytes, stop| stage.pack(&listing, max_bytes, stop)).await
     }
 
-    async fn save(&mut self, listing: Listing, is_final: bool) -> Result<(), String> {
+    async fn save(&mut self, listing: Listing, occasion: Occasion) -> Result<(), String> {
         let left_out = listing.left_out().chain(&self.incomplete).cloned().collect();
         let archive = Arc::new(self.pack(listing).await?);
         self.may_have_checkpoint = true;
         let used = self.work.extras.checkpoints_to.as_ref().map_or(Duration::ZERO, |to| to.began.elapsed());
         let (done, copy) = oneshot::channel();
         self.copy = Some(copy);
-        self.send(Saved::Checkpoint(Checkpoint { archive, used, left_out, is_final, _done: done })).await;
+        self.send(Saved::Checkpoint(Checkpoint { archive, used, left_out, occasion, done })).await;
         Ok(())
     }
 
-    async fn until_copied(&mut self) {
-        if let Some(copy) = &mut self.copy {
-            let _ = copy.await;
-        }
+    /// Returns `None` if no checkpoint was being copied. Cancel-safe.
+    async fn until_copied(&mut self) -> Option<Outcome> {
+        let outcome = self.copy.as_mut()?.await.ok();
         self.copy = None;
+        outcome
     }
 
     async fn report(&self, saved: Result<(), String>) {
@@ -333,11 +407,14 @@ impl<'a> Saver<'a> {
 }
 
 /// The error is the end of the run.
-async fn unless_ended<T>(run: Pin<&mut impl Future<Output = T>>, step: impl Future) -> Result<(), T> {
+async fn unless_ended<T, Done>(
+    run: Pin<&mut impl Future<Output = T>>,
+    step: impl Future<Output = Done>,
+) -> Result<Done, T> {
     tokio::select! {
         biased;
         end = run => Err(end),
-        _ = step => Ok(()),
+        done = step => Ok(done),
     }
 }
 

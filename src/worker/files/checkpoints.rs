@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::cluster::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
-use crate::executor::{Attempt, Checkpoint, Destination, Saved};
+use crate::executor::{Attempt, Checkpoint, Destination, Occasion, Outcome, Saved};
 use crate::owner::status::Unsaved;
 
 /// Failed requests after which a checkpoint is given up, and the pause between two requests.
@@ -132,6 +132,21 @@ struct Progress {
     left_out: String,
 }
 
+impl Progress {
+    fn is_too_often(&self, work: &Attempt, checkpoint: &Checkpoint) -> bool {
+        let Checkpoint { archive, left_out, used, occasion, .. } = checkpoint;
+        let has_news = if archive.is_empty() { !left_out.is_empty() } else { self.stamp != Some(archive.stamp()) };
+        let every = work.extras.save_every.unwrap_or_default();
+        *occasion == Occasion::Requested && has_news && !has_save_to_spare(self.number, *used, every)
+    }
+}
+
+/// The log allows an attempt one save for each half of an interval that has passed, and three more. A requested save must
+/// leave two of them, for the moments before and after SIGTERM.
+fn has_save_to_spare(saves: u32, run_time: Duration, every: Duration) -> bool {
+    run_time >= (every / 2).saturating_mul(saves)
+}
+
 impl Checkpoints {
     pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration) -> Self {
         Self { store, coordinators, grace_max, attempts: Arc::default(), unsaved: Mutex::default() }
@@ -165,8 +180,12 @@ impl Checkpoints {
         let (mut last_failure, mut unstored) = (None, None);
         while let Some(saved) = queue.recv().await {
             let number = progress.number + 1;
-            unstored = None;
             let stored = match saved {
+                Saved::Checkpoint(checkpoint) if progress.is_too_often(work, &checkpoint) => {
+                    work.tell("the job is not preempted, because it has had too many saves to make another one now");
+                    let _ = checkpoint.done.send(Outcome::TooOften);
+                    continue;
+                }
                 Saved::Start(stamp) => {
                     progress.stamp = Some(stamp);
                     Ok(())
@@ -174,9 +193,14 @@ impl Checkpoints {
                 Saved::Checkpoint(checkpoint) => {
                     let stored = self.store(work, &checkpoint, &mut progress).await;
                     unstored = (stored.is_err() && work.extras.is_run).then_some(checkpoint.archive);
+                    // The saver may have stopped waiting.
+                    let _ = checkpoint.done.send(if stored.is_ok() { Outcome::Stored } else { Outcome::Failed });
                     stored
                 }
-                Saved::Failed(why) => Err(why),
+                Saved::Failed(why) => {
+                    unstored = None;
+                    Err(why)
+                }
             };
             last_failure = stored.err();
             if let Some(why) = &last_failure {
@@ -214,7 +238,8 @@ impl Checkpoints {
     }
 
     async fn store(&self, work: &Attempt, checkpoint: &Checkpoint, progress: &mut Progress) -> Result<(), String> {
-        let Checkpoint { ref archive, used, ref left_out, is_final, .. } = *checkpoint;
+        let Checkpoint { ref archive, used, ref left_out, occasion, .. } = *checkpoint;
+        let is_final = occasion == Occasion::Final;
         let (left_out, stamp) = (text(work, &names(left_out)), archive.stamp());
         if std::mem::replace(&mut progress.left_out, left_out.clone()) != left_out && !left_out.is_empty() {
             work.tell(&format!(
@@ -317,4 +342,18 @@ fn text(work: &Attempt, text: &str) -> String {
         text.push('…');
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_in_every_minute_leaves_an_attempt_its_last_two_saves() {
+        let (every, mut saves) = (Duration::from_secs(3_600), 0);
+        for minute in 0..600 {
+            saves += u32::from(has_save_to_spare(saves, Duration::from_secs(60) * minute, every));
+            assert_eq!(saves + 2, minute / 30 + 3, "in minute {minute}");
+        }
+    }
 }

@@ -53,6 +53,8 @@ pub(crate) struct Disk {
 #[derive(Default)]
 pub(crate) struct State {
     measured: Mutex<Measured>,
+    /// The bytes in the directory of each attempt, at that measurement.
+    attempts: Mutex<Vec<(u64, Key)>>,
     /// The bytes that a skipped job has lacked.
     wanted: AtomicU64,
 }
@@ -67,6 +69,11 @@ pub(crate) struct Measured {
 impl Disk {
     pub fn measured(&self) -> Measured {
         *self.state.measured.lock()
+    }
+
+    /// The bytes in the directories of these attempts, at the last measurement.
+    pub fn bytes_of(&self, keys: &[Key]) -> u64 {
+        self.state.attempts.lock().iter().filter(|(_, key)| keys.contains(key)).map(|(bytes, _)| bytes).sum()
     }
 
     /// Asks for this many more bytes for jobs, at the cost of outputs and images.
@@ -93,6 +100,7 @@ impl Disk {
         });
         let by_limit = self.limit.map(|limit| limit.saturating_sub(kept));
         usage.for_jobs_bytes = by_disk.into_iter().chain(by_limit).min().unwrap_or(u64::MAX);
+        self.state.attempts.lock().clone_from(&attempts);
         let mut measured = self.state.measured.lock();
         // After the first measurement beyond the limit, the cache and the rest get their chance to shrink.
         let excess = usage.excess().min(measured.usage.excess());

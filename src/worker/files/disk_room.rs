@@ -7,7 +7,7 @@ use ciro_base::wire::proto::mesh::v1::DiskNeed;
 use crate::attempts::running_attempts::Key;
 use crate::bids::skip::Skip;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct DiskRoom {
     /// The owner's limit for the cache.
     pub(crate) cache_max: u64,
@@ -45,6 +45,13 @@ impl DiskRoom {
 
     pub(crate) fn release(&mut self, key: Key) {
         self.held.remove(&key);
+    }
+
+    /// The room after these attempts have ended, whose directories have `bytes`.
+    pub(crate) fn without(&self, gone: &[Key], bytes: u64) -> Self {
+        let mut room = Self { in_attempts: self.in_attempts.saturating_sub(bytes), ..self.clone() };
+        gone.iter().for_each(|key| room.release(*key));
+        room
     }
 
     /// The most that the cache may have now.

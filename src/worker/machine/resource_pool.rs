@@ -35,7 +35,7 @@ pub struct Grant {
     pub cards: Option<Vec<String>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct ResourcePool {
     pub sells_gpus: bool,
     total: Resources,
@@ -103,6 +103,13 @@ impl ResourcePool {
 
     pub fn release(&mut self, key: Key) {
         self.reserved.remove(&key);
+    }
+
+    /// The pool after these attempts have ended.
+    pub fn without(&self, gone: &[Key]) -> Self {
+        let mut pool = self.clone();
+        gone.iter().for_each(|key| pool.release(*key));
+        pool
     }
 
     fn free_cards<'a>(&'a self, model: &'a str) -> impl Iterator<Item = &'a String> {

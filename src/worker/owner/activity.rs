@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use ciro_base::soft_state::UnavailableType;
@@ -17,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use crate::attempts::running_attempts::Key;
 use crate::bids::held_results::HeldResults;
 use crate::bids::skip::Skip;
-use crate::executor::{Attempt, Entrance};
+use crate::executor::{Attempt, Entrance, RequestedSave};
+use crate::files::job_logs::AttemptLog;
 
 /// Between this many attempts and twice as many are remembered.
 const REMEMBERED: usize = 3_500;
@@ -79,7 +81,9 @@ pub(crate) struct Running {
     pub kind: String,
     pub price: Price,
     pub payment: Payment,
-    pub saves: bool,
+    /// Set for a job with checkpoints.
+    pub preemptible: Option<Arc<Preemptible>>,
+    pub log: Arc<AttemptLog>,
     /// The GPUs that it may use. `None`: all.
     pub cards: Option<Vec<String>>,
     pub since: Instant,
@@ -92,9 +96,26 @@ impl Running {
     pub fn new(work: &Attempt, price: Price, payment: Payment, permits_ssh: bool, since: Instant) -> Self {
         let Attempt { kind, extras, .. } = work;
         let (cards, entrance) = (extras.grant.cards.clone(), extras.entrance.clone());
-        let saves = extras.save_every.is_some();
-        Self { kind: kind.clone(), price, payment, saves, cards, since, permits_ssh, entrance }
+        let save = extras.requested_save.clone();
+        let preemptible = save.map(|save| Arc::new(Preemptible { save, must_stop: AtomicBool::new(false) }));
+        Self {
+            kind: kind.clone(),
+            price,
+            payment,
+            preemptible,
+            log: Arc::clone(&work.log),
+            cards,
+            since,
+            permits_ssh,
+            entrance,
+        }
     }
+}
+
+/// The two steps by which an attempt with checkpoints is preempted.
+pub(crate) struct Preemptible {
+    pub save: Arc<RequestedSave>,
+    pub must_stop: AtomicBool,
 }
 
 /// An open pipe for SSH.

@@ -282,7 +282,7 @@ fn running_jobs(activity: &Activity) -> Vec<RunningJob> {
         id: *id,
         r#type: job.kind.clone(),
         running_secs: job.since.elapsed().as_secs(),
-        saves: job.saves,
+        saves: job.preemptible.is_some(),
         price: job.price,
         settled: job.payment.settled,
         metered: job.payment.metered,

@@ -10,6 +10,9 @@ use ciro_domain::files::{ANY_VARIABLE, AcceptedInputs, is_variable_name};
 use crate::config::{self, Layered};
 use crate::executor::{Action, JobTypeConfig};
 
+/// The feature of workers that make room for a waiting job at the leader's request.
+const PREEMPT: &str = "preempt";
+
 pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<(), config::Error> {
     let refuse = |key: &str, detail: String| Err(layered.refuse(format!("jobs.{kind}.{key}"), detail));
     if job.network && job.images.is_empty() {
@@ -78,8 +81,12 @@ pub(super) fn extensions(
         Some(accepted.collect::<Vec<_>>()).filter(|all| !all.is_empty()).map(WorkerExtension::AcceptedInputs);
     let takes_any =
         job_types.values().any(|it| matches!(&it.action, Action::Command(program) if program.client.takes_any));
-    let features =
-        wire::FEATURES.into_iter().chain(of_prices).chain(takes_any.then_some(ANY_VARIABLE)).map(str::to_owned);
+    let features = wire::FEATURES
+        .into_iter()
+        .chain([PREEMPT])
+        .chain(of_prices)
+        .chain(takes_any.then_some(ANY_VARIABLE))
+        .map(str::to_owned);
     let saving =
         job_types.iter().filter(|(_, it)| matches!(&it.action, Action::Command(program) if program.has_checkpoints));
     let features = features.chain(saving.map(|(kind, _)| ciro_domain::checkpoints::feature_of(kind)));

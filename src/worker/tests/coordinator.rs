@@ -1,6 +1,8 @@
 //! A scripted coordinator, without log and leader.
 
-use std::collections::BTreeSet;
+mod checkpoints;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +21,8 @@ use ciro_domain::{Digest, JobId, PeerId};
 use ciro_mesh::{self as mesh, Gossip, Handle, Identity, Inbox, Lane, Options, Request, Role, Topic};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+
+pub use self::checkpoints::SaveTemper;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
@@ -58,6 +62,7 @@ pub enum Temper {
 struct State {
     temper: Temper,
     accepted: BTreeSet<Key>,
+    saves: BTreeMap<Key, checkpoints::Saves>,
 }
 
 pub struct Coordinator {
@@ -88,8 +93,12 @@ impl Coordinator {
         };
         let (mesh, inbox) = mesh::start(identity, options, &tasks).await.unwrap();
         let (events, heard) = mpsc::channel(4_096);
-        let state = Arc::new(Mutex::new(State { temper: Temper::Accepting, accepted: BTreeSet::new() }));
-        tasks.spawn_until_stopped("coordinator", serve(inbox, events, state.clone()));
+        let state = Arc::new(Mutex::new(State {
+            temper: Temper::Accepting,
+            accepted: BTreeSet::new(),
+            saves: BTreeMap::new(),
+        }));
+        tasks.spawn_until_stopped("coordinator", serve(mesh.clone(), inbox, events, state.clone()));
         Self { mesh, tasks, heard, state, others: vec![], seq: 0 }
     }
 
@@ -129,7 +138,11 @@ impl Coordinator {
     }
 
     pub async fn await_accepted(&self, key: Key) {
-        until(|| self.state.lock().accepted.contains(&key), "report is not delivered").await;
+        until(|| self.has_accepted(key), "report is not delivered").await;
+    }
+
+    pub fn has_accepted(&self, key: Key) -> bool {
+        self.state.lock().accepted.contains(&key)
     }
 
     /// The next received message that `wanted` accepts; others are dropped.
@@ -204,17 +217,10 @@ impl Coordinator {
         script: &str,
         lease_ms: u32,
     ) -> Vec<ItemReply> {
-        let inline = Bytes::copy_from_slice(script.as_bytes());
-        let sha256 = Bytes::copy_from_slice(&Digest::of(&inline).0);
-        let assignment = Assignment {
-            attempt: Some(wire::attempt_ref(job, attempt)),
-            r#type: kind.to_owned(),
-            input: Some(Input { sha256, size: inline.len() as u64, uri: String::new(), inline }),
-            timeout_secs: 60,
-            lease_ms,
-            request_id: "test".to_owned(),
-            ..Assignment::default()
-        };
+        self.assign_as(worker, assignment(kind, (job, attempt), script, lease_ms)).await
+    }
+
+    pub async fn assign_as(&self, worker: PeerId, assignment: Assignment) -> Vec<ItemReply> {
         self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await
     }
 
@@ -300,7 +306,21 @@ impl Drop for Coordinator {
     }
 }
 
-async fn until(holds: impl Fn() -> bool, otherwise: &str) {
+pub fn assignment(kind: &str, (job, attempt): Key, script: &str, lease_ms: u32) -> Assignment {
+    let inline = Bytes::copy_from_slice(script.as_bytes());
+    let sha256 = Bytes::copy_from_slice(&Digest::of(&inline).0);
+    Assignment {
+        attempt: Some(wire::attempt_ref(job, attempt)),
+        r#type: kind.to_owned(),
+        input: Some(Input { sha256, size: inline.len() as u64, uri: String::new(), inline }),
+        timeout_secs: 60,
+        lease_ms,
+        request_id: "test".to_owned(),
+        ..Assignment::default()
+    }
+}
+
+pub async fn until(holds: impl Fn() -> bool, otherwise: &str) {
     let wait = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -309,14 +329,18 @@ async fn until(holds: impl Fn() -> bool, otherwise: &str) {
     tokio::time::timeout(DEADLINE, wait).await.expect(otherwise);
 }
 
-async fn serve(inbox: Inbox, events: mpsc::Sender<Heard>, state: Arc<Mutex<State>>) {
+async fn serve(mesh: Handle, inbox: Inbox, events: mpsc::Sender<Heard>, state: Arc<Mutex<State>>) {
     let Inbox { mut requests, mut gossip } = inbox;
     // Kept, so that the worker waits for an answer.
     let mut unanswered = Vec::new();
     loop {
         tokio::select! {
             Some(request) = requests.recv() => {
-                let Request { body, reply, .. } = request;
+                let Request { peer, lane, body, reply } = request;
+                if lane == Lane::Files {
+                    reply.send(checkpoints::answer(&mesh, peer, body, &state).await);
+                    continue;
+                }
                 match answer(wire::decode(body).expect("a request"), &events, &state).await {
                     Some(answer) => reply.send(wire::encode(&answer)),
                     None => unanswered.push(reply),

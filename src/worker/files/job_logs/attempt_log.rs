@@ -77,6 +77,11 @@ impl AttemptLog {
         self.changed.notify_waiters();
     }
 
+    /// Adds a line of the worker.
+    pub fn tell(&self, message: &str) {
+        self.append(Stream::Stderr, format!("ciro-worker: {message}\n").as_bytes());
+    }
+
     /// Whether a node has asked for standard output, and that has bytes.
     pub fn was_read(&self) -> bool {
         self.was_read.load(Ordering::Relaxed) && self.size(Stream::Stdout) > 0
