@@ -6,8 +6,11 @@
 //!
 //! Absent: everything that needs the state to decide.
 
+mod values;
+
 use std::mem::discriminant;
 
+use self::values::{CheckResult, LIST_MAX, NAME_MAX, ensure, identifier, list, range, text};
 use super::access::{AccessCommand, Accounts, NAME_MAX as NAME_BYTES, is_name};
 use super::auction::{PackedEvidence, SEALED_MAX};
 use super::callback::CallbackOutcome;
@@ -31,14 +34,10 @@ use super::trust::NAMED_MAX;
 use super::vault::VaultCommand;
 use super::worker::{Capabilities, Location, REPUTATION_MAX, is_worker_name};
 
-/// Maximum length of a job type, framework, region, tag or error code.
-const NAME_MAX: usize = 256;
 /// Maximum length of any address.
 const ADDRESS_MAX: usize = 2 << 10;
 /// Maximum length of free text. The state keeps less of it.
 const TEXT_MAX: usize = 1 << 20;
-/// Maximum number of items in a list.
-const LIST_MAX: usize = 256;
 /// Maximum size of an inline input or output.
 const INLINE_MAX: usize = 16 << 20;
 /// Maximum size of an output that the worker keeps.
@@ -55,8 +54,6 @@ const TOKEN_TTL_MAX_MS: u64 = 100 * 365 * 86_400_000;
 const ATTEMPTS_MAX: u32 = 1_000;
 const PARALLEL_MAX: u32 = 100_000;
 const RESOURCES_MAX: Resources = Resources { millicpus: 1 << 32, ram_mb: 1 << 32, gpus: 1 << 16 };
-
-type CheckResult = Result<(), String>;
 
 /// Checks a command. `apply` rejects what fails here in any state, so callers can check before they propose it.
 ///
@@ -472,29 +469,4 @@ fn complete(complete: &Complete) -> CheckResult {
 fn fail(fail: &Fail) -> CheckResult {
     identifier("code", &fail.code)?;
     text("detail", &fail.detail, TEXT_MAX)
-}
-
-/// A lower-case identifier: a letter, then letters, digits, `_`, `-`, `.`.
-fn identifier(name: &str, value: &str) -> CheckResult {
-    text(name, value, NAME_MAX)?;
-    let letter_first = value.starts_with(|c: char| c.is_ascii_lowercase());
-    let rest_fine = value.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || "_-.".contains(c));
-    ensure(letter_first && rest_fine, || format!("{name} is not a lower-case identifier"))
-}
-
-fn list(name: &str, items: &[String]) -> CheckResult {
-    ensure(items.len() <= LIST_MAX, || format!("{name} has {} items, the most is {LIST_MAX}", items.len()))?;
-    items.iter().try_for_each(|item| text(name, item, NAME_MAX))
-}
-
-fn text(name: &str, value: &str, most: usize) -> CheckResult {
-    ensure(value.len() <= most, || format!("{name} is {} bytes long, the most is {most}", value.len()))
-}
-
-fn range(name: &str, value: u64, least: u64, most: u64) -> CheckResult {
-    ensure((least..=most).contains(&value), || format!("{name} must be from {least} to {most}, not {value}"))
-}
-
-fn ensure(fine: bool, what: impl FnOnce() -> String) -> CheckResult {
-    if fine { Ok(()) } else { Err(what()) }
 }
