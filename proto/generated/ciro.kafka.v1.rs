@@ -142,6 +142,9 @@ pub struct Job {
     /// allowed or required; feature level 8
     #[prost(string, optional, tag = "46")]
     pub ssh: ::core::option::Option<::prost::alloc::string::String>,
+    /// may pass its client's limit, and gives way; feature level 8
+    #[prost(bool, optional, tag = "47")]
+    pub preemptible: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RunLabels {

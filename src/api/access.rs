@@ -342,7 +342,7 @@ impl From<AccessError> for Problem {
             AccessError::UnknownInvitation => (Code::UnknownInvitation, None),
             AccessError::LastAdmin(_) | AccessError::NoAdminToken => (Code::NeedsAdminToken, None),
             AccessError::TokensFull { .. } | AccessError::ListFull { .. } => (Code::AccessListFull, None),
-            AccessError::CreditRefused(_) | AccessError::BooksRefused(_) => {
+            AccessError::CreditRefused(_) | AccessError::BooksRefused(_) | AccessError::ShareRefused(_) => {
                 return Self::new(Code::InvalidField, detail).hint("Nothing was changed.");
             }
             AccessError::TokenExists(_) | AccessError::WorkerNotAdmitted(_) => (Code::Conflict, None),

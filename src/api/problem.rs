@@ -93,6 +93,7 @@ codes! {
     NeedsAdminToken 409 "needs_admin_token" "An administrator's token is missing" "Create one that lasts for more than a day: ciro-coordinator --local token create --name ops --can admin"
     AccessListFull 409 "access_list_full" "The list of tokens or workers is full" "Revoke tokens, or remove other entries, that nobody needs any more."
     BatchesFull 409 "batches_full" "There is no room for the list of a batch" "Split a very large batch into several tags. Other lists give way when retention has removed their jobs."
+    AboveLimit 409 "above_limit" "The job is above its client's limit" "Ask for fewer GPUs or CPUs, make the job preemptible, or ask an administrator for a higher limit."
     OtherChain 409 "other_chain" "The cluster has settled with another contract" "GET /blockchain/status shows both. To accept the configured one, run ciro-coordinator blockchain reset."
     DeadlinePassed 409 "deadline_passed" "The job's deadline has passed" "Submit a new job with a later deadline."
     Conflict 409 "conflict" "The request does not fit the current state" "Read the resource again before you repeat the request."
@@ -337,6 +338,7 @@ impl From<Rejection> for Problem {
             }
             Rejection::WorkersFull { .. } => Code::WorkersFull,
             Rejection::ListsFull(_) => Code::BatchesFull,
+            Rejection::AboveLimit(_) => Code::AboveLimit,
             Rejection::Invalid(_) => Code::InvalidCommand,
             Rejection::Member(denied) => return denied.into(),
             Rejection::Access(denied) => return denied.into(),

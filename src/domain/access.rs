@@ -138,6 +138,7 @@ pub enum AccessCommand {
     Ticket(TicketCommand),
     Bind(crate::ledger::Binding),
     Repair(Box<crate::books::repairs::Repair>),
+    Share(crate::shares::ShareCommand),
 }
 
 /// A token to create. The secret itself never reaches the log.
@@ -202,6 +203,8 @@ pub enum AccessError {
     BooksRefused(String),
     #[error("{0}")]
     Ticket(TicketRefusal),
+    #[error("{0}")]
+    ShareRefused(String),
 }
 
 impl AccessError {
@@ -225,6 +228,7 @@ impl AccessError {
             Self::ListFull { .. } => "access_list_full",
             Self::CreditRefused(_) => "credit_refused",
             Self::BooksRefused(_) => "books_refused",
+            Self::ShareRefused(_) => "share_refused",
         }
     }
 }
@@ -253,6 +257,7 @@ pub struct Access {
     pub(super) admitted: Set<WorkerId>,
     pub(super) audit: Map<u64, Arc<AuditEntry>>,
     pub(super) tickets: Map<Digest, Arc<Ticket>>,
+    pub(super) shares: Arc<crate::shares::ShareRules>,
 }
 
 impl Access {

@@ -38,6 +38,7 @@ mod payouts;
 mod repairs;
 pub(super) mod retention;
 mod retry;
+mod shares;
 mod ssh;
 mod tickets;
 mod trials;

@@ -213,6 +213,12 @@ impl Job {
         self.spec.checkpoints().last().is_some_and(|checkpoint| checkpoint.attempt == attempt)
     }
 
+    /// Whether the last save of the run in force has failed.
+    pub fn has_failed_to_save(&self) -> bool {
+        let failure = self.spec.save_notes().and_then(|notes| notes.failure.as_ref());
+        failure.is_some_and(|failure| self.runs_in_force().any(|run| run.attempt == failure.of.0))
+    }
+
     /// Whether the checkpoint is new.
     ///
     /// # Errors

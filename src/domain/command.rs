@@ -393,6 +393,9 @@ pub enum Rejection {
     OtherUpdate,
     #[error("there is no room for the list of the batch's members: the limit is {0}")]
     ListsFull(String),
+    /// See [`super::shares`].
+    #[error("{0}")]
+    AboveLimit(String),
 }
 
 impl Rejection {
@@ -435,6 +438,7 @@ impl Rejection {
             Self::IsCheck(_) => "job_is_check",
             Self::OtherUpdate => "conflict",
             Self::ListsFull(_) => "batches_full",
+            Self::AboveLimit(_) => "above_limit",
         }
     }
 }

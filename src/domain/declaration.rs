@@ -218,6 +218,7 @@ fn access_level(command: &AccessCommand) -> u32 {
         CreatePrepaid { .. } | Credit { .. } => BILLS,
         Books(_) | Renew { .. } | Ticket(_) => OFFERS,
         Bind(_) | Repair(_) => PEOPLE,
+        Share(_) => RUNS,
     }
 }
 
@@ -250,5 +251,6 @@ fn access_audit(command: &AccessCommand) -> Audit<'_> {
         AccessCommand::Renew { token, .. } => ("token_renew", token.to_string()),
         AccessCommand::Bind(binding) => binding.audit(),
         AccessCommand::Repair(repair) => repair.audit(),
+        AccessCommand::Share(command) => command.audit(),
     }
 }

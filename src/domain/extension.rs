@@ -169,6 +169,8 @@ pub enum JobExtension {
     NotResumable,
     Unsaved(Box<Unsaved>),
     Ssh(crate::ssh::Ssh),
+    /// The job may pass its client's limit, and gives way to others: see [`super::shares`].
+    Preemptible,
 }
 
 /// Who adds an extension to a job.
@@ -246,6 +248,7 @@ impl JobExtension {
             Self::NotResumable => ("resumable", RUNS, Client),
             Self::Unsaved(_) => ("run", RUNS, Apply),
             Self::Ssh(_) => ("ssh", RUNS, Client),
+            Self::Preemptible => ("preemptible", RUNS, Client),
         }
     }
 
@@ -296,7 +299,7 @@ impl JobExtension {
             Self::KeepWarmSecs(_) | Self::CallsNotes(_) | Self::MapSize(_) | Self::FailedParents(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
             Self::Run(labels) => labels.project.len() + labels.command.len(),
-            Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) => 0,
+            Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) | Self::Preemptible => 0,
         }
     }
 }

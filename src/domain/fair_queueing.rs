@@ -152,6 +152,10 @@ impl ClientShares {
         self.flows.get(&flow).map_or(1, open) as u64
     }
 
+    pub(super) fn client_of(&self, flow: Flow) -> Client {
+        self.flows.get(&flow).map_or(flow, |share| share.client)
+    }
+
     fn client(&self, client: Client) -> ClientShare {
         self.clients.get(&client).copied().unwrap_or_default()
     }

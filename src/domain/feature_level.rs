@@ -45,7 +45,7 @@ pub const OFFERS: u32 = 6;
 pub const PEOPLE: u32 = 7;
 
 /// Adds the jobs of [`ciro run`](super::project_run), jobs that are not resumable, [SSH](super::ssh) into jobs,
-/// and the rules from [`Rule::AnyVariable`] on.
+/// the limits of [shares](super::shares), preemptible jobs, and the rules from [`Rule::AnyVariable`] on.
 pub const RUNS: u32 = 8;
 
 /// The newest level that this build knows.

@@ -10,23 +10,25 @@
 //! * `heads` has the first job of each flow in each class, under the flow's current slice.
 //! * A job is held by exactly the workers of its runs in force and of its disconnected runs.
 
+pub(crate) mod holdings;
 mod lots;
 mod queues;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use self::holdings::{HoldingEntries, Holdings};
 use self::lots::{LotEntries, LotIndex};
 use super::access::ClientId;
 use super::auction::PackedEvidence;
 use super::cow_map::{Map, Set};
 use super::extension::JobExtension;
-use super::fair_queueing::{ClientShares, Flow, Owner};
+use super::fair_queueing::{Client, ClientShares, Flow, Owner};
 use super::files::FileKey;
 use super::ids::{JobId, Price, WorkerId};
 use super::job::{Job, JobSpec, JobState, Outcome, Source};
 use super::matching::Class;
-use super::queue_key::{PriorityKey, QueueHead, QueueKey};
+use super::queue_key::{Place, PriorityKey, QueueHead, QueueKey};
 use super::resources::Resources;
 use super::run::Run;
 use super::time::Timestamp;
@@ -42,6 +44,9 @@ pub(super) struct Index {
     /// Open jobs by flow and class; see [`super::queue`].
     pub(super) lines: Set<(Flow, Class, PriorityKey)>,
     pub(super) heads: Set<QueueHead>,
+    /// The heads that have a [claim](super::shares), by client.
+    pub(super) claims: Set<(Client, Place)>,
+    pub(super) holdings: Holdings,
     /// Open jobs with a deadline, nearest first.
     pub(super) urgent: Set<(Class, Timestamp, JobId)>,
     /// Number of jobs in `lines`.
@@ -98,6 +103,7 @@ pub(super) struct IndexEntries {
     /// Further holders, with redundancy only.
     others: Vec<WorkerId>,
     resources: Option<Resources>,
+    holding: Option<HoldingEntries>,
     /// Holders that have not confirmed the assignment yet.
     undelivered: Vec<WorkerId>,
     stalled: Option<(Timestamp, JobId)>,
@@ -134,6 +140,7 @@ impl IndexEntries {
             held: holders.next(),
             others: holders.collect(),
             resources: job.spec.resources(),
+            holding: HoldingEntries::of(job, level),
             undelivered: undelivered.map(|run| run.award.worker).collect(),
             stalled: job.vote_stalls_at().map(|at| (at, job.id)),
             deadline: job.spec.deadline.filter(|_| awaits_result).map(|deadline| (deadline, job.id)),
@@ -234,6 +241,7 @@ impl Index {
         swap(&mut self.active, active(was), active(is));
         swap(&mut self.stalled, was.and_then(|f| f.stalled), is.and_then(|f| f.stalled));
         self.hand_over(was, is);
+        self.holdings.change(was.and_then(|f| f.holding.as_ref()), is.and_then(|f| f.holding.as_ref()));
         self.deliver(was, is);
         self.link(was, is);
         self.lots.change(was.and_then(|f| f.lot), is.and_then(|f| f.lot));
@@ -312,7 +320,7 @@ impl Index {
         let Some(job) = is.filter(|f| held.is_some_and(|held| f.holders().count() > held)) else { return };
         let (before, after) = shares.charge(job.owner.flow);
         if before != after {
-            self.reslice(job.owner.flow, before, after);
+            self.reslice(job.owner, before, after);
         }
     }
 

@@ -190,6 +190,9 @@ fn check_worker(state: &State, worker: &Worker) {
 fn check_queues(state: &State) {
     let wanting = |job: &&Arc<Job>| job.needs_run() && state.has_vote_capacity(job);
     let pending: Vec<_> = state.jobs.iter().map(|(_, job)| job).filter(wanting).collect();
+    if pending.iter().any(|job| !state.limit_for(job.source).is_none()) {
+        return check_limited_queue(state);
+    }
     let far = Timestamp(u64::MAX);
     let undated = pending.iter().filter(|job| job.spec.deadline.is_none()).count();
     assert_eq!(
@@ -210,6 +213,19 @@ fn check_queues(state: &State) {
         let served: BTreeSet<JobId> =
             state.serving(far, |class, _| class == wanted, |_| true).map(|job| job.id).collect();
         assert_eq!(served, all, "a class is served whole and alone");
+    }
+}
+
+/// The queue has exactly the open jobs that the explanations do not find waiting for their limits.
+fn check_limited_queue(state: &State) {
+    let open: BTreeSet<JobId> = state.open_jobs(state.now).map(|job| job.id).collect();
+    let is_due = |job: &&Arc<Job>| job.needs_run() && job.next_attempt_at <= state.now && state.has_vote_capacity(job);
+    for job in state.active_jobs_after(None).filter(is_due) {
+        let is_late = job.spec.deadline.is_some_and(|deadline| deadline <= state.now);
+        let may_not_pass = job.spec.is_preemptible() && state.holding(state.claimant(job)).unsaved > 0;
+        if !may_not_pass {
+            assert_eq!(open.contains(&job.id), !is_late && state.limit_wait(job).is_none(), "job {}", job.id);
+        }
     }
 }
 

@@ -75,6 +75,7 @@ pub mod restore;
 pub mod retry_delay;
 pub mod run;
 pub mod score;
+pub mod shares;
 pub mod sink_backlog;
 pub mod snapshot;
 pub mod ssh;

@@ -60,6 +60,7 @@ named_enum! {
         Metered = "metered",
         Check = "check",
         Ssh = "ssh",
+        Preemptible = "preemptible",
     }
 }
 
@@ -232,6 +233,7 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.save_grace_secs().map(|_| b'g'));
     bytes.extend(spec.is_run().then_some(b'R'));
     bytes.extend(spec.requires_ssh().then_some(b'S'));
+    bytes.extend(spec.is_preemptible().then_some(b'P'));
     bytes.extend(spec.shared().first().map(|_| b's'));
     bytes.extend(spec.shared_schemes().into_iter().flat_map(|scheme| scheme.bytes().chain([b':'])));
     bytes.extend(spec.image_options().map(|_| b'i'));

@@ -12,11 +12,14 @@
 //! *Every fourth award* goes to the job with the nearest deadline, whoever its flow is, if that deadline is
 //! less than a minute away. So fairness does not make urgent jobs late, and deadlines do not starve others.
 //!
+//! *Jobs with a claim*, which reserve resources, take the places that these rules give to such jobs. Their order among
+//! each other is that of [`super::shares`].
+//!
 //! Jobs with the same requirements form a class ([`super::matching::class`]). A class that no worker fits
 //! costs one check, however many jobs it has.
 //!
 //! Bounds: with `n` waiting clients, a client's first job is served after about `EVEN_AWARDS * n` others at most,
-//! plus a third for deadlines, once a worker fits it.
+//! plus a third for deadlines, once a worker fits it. That holds for jobs without a claim.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -26,7 +29,8 @@ use super::fair_queueing::{EVEN_AWARDS, Flow, Owner, start};
 use super::ids::JobId;
 use super::job::{Job, JobSpec, Source};
 use super::matching::{Class, class};
-use super::queue_key::{FIRST, PriorityKey, QueueHead, QueueKey};
+use super::queue_key::{FIRST, Place, PriorityKey, QueueHead, QueueKey};
+use super::shares::order::{FairCursor, FairOrder};
 use super::state::State;
 use super::time::Timestamp;
 
@@ -56,11 +60,11 @@ type HeapEntry = (u64, PriorityKey, Class, Flow, Origin);
 
 /// The position at which a scan reached its limit, for the next scan to continue from.
 #[derive(Default)]
-pub struct ScanCursor(Vec<HeapEntry>);
+pub struct ScanCursor(Vec<HeapEntry>, FairCursor);
 
 impl ScanCursor {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.0.is_empty() && self.1.is_empty()
     }
 }
 
@@ -70,7 +74,9 @@ pub struct ServiceOrder<'a, W> {
     now: Timestamp,
     /// Filter; jobs for which it returns false are skipped.
     wanted: W,
+    /// The jobs without a claim, and those with one.
     places: BinaryHeap<Reverse<HeapEntry>>,
+    claims: FairOrder<'a>,
     urgent: BinaryHeap<Reverse<(Timestamp, JobId, Class)>>,
     /// Virtual time of each flow if all jobs returned so far are awarded.
     passes: BTreeMap<Flow, u64>,
@@ -89,6 +95,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
             now,
             wanted,
             places: BinaryHeap::new(),
+            claims: FairOrder::new(state, now),
             urgent: BinaryHeap::new(),
             passes: BTreeMap::new(),
             virtual_now: state.shares.now(),
@@ -99,12 +106,14 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         };
         let mut known = BTreeMap::new();
         for (class, example) in state.index.classes() {
-            let open = state.job(example).is_some_and(|job| classes(class, job));
-            known.insert(class, open);
-            if open {
-                serving.open_head((class, 0, FIRST, 0));
-                serving.open_urgent((class, now, JobId([u8::MAX; 16])));
+            let example = state.job(example).filter(|job| classes(class, job));
+            known.insert(class, example.is_some());
+            let Some(example) = example else { continue };
+            match example.spec.claim() {
+                Some(_) => serving.claims.open_class(class),
+                None => serving.open_head((class, 0, FIRST, 0)),
             }
+            serving.open_urgent((class, now, JobId([u8::MAX; 16])));
         }
         serving.late(known, classes);
         serving
@@ -120,10 +129,12 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
 
     /// Continues where an earlier scan reached its limit.
     #[must_use]
-    pub fn since(mut self, ScanCursor(ended): ScanCursor) -> Self {
-        if ended.is_empty() {
+    pub fn since(mut self, cursor: ScanCursor) -> Self {
+        if cursor.is_empty() {
             return self;
         }
+        let ScanCursor(ended, claims) = cursor;
+        self.claims.resume(claims);
         let open: BTreeSet<Class> = self.places.iter().map(|Reverse((_, _, class, _, _))| *class).collect();
         self.places.retain(|Reverse((_, _, _, _, origin))| *origin == Origin::Late);
         for (slice, turn, class, flow, origin) in ended {
@@ -137,9 +148,11 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
 
     /// The position at which this scan reached its limit; empty if it examined everything.
     pub fn cursor(self) -> ScanCursor {
-        let left = if self.looks == 0 { self.places.into_vec() } else { Vec::new() };
-        let places = left.into_iter().map(|Reverse(place)| place);
-        ScanCursor(places.filter(|(_, _, _, _, origin)| *origin != Origin::Late).collect())
+        if self.looks > 0 {
+            return ScanCursor::default();
+        }
+        let places = self.places.into_iter().map(|Reverse(place)| place);
+        ScanCursor(places.filter(|(_, _, _, _, origin)| *origin != Origin::Late).collect(), self.claims.cursor())
     }
 
     /// Adds the jobs that are due at `now`, but not yet by the log's clock.
@@ -158,7 +171,10 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         }
         for line in found {
             let slice = self.pass(line.flow) / EVEN_AWARDS;
-            self.places.push(Reverse((slice, line.priority_key, line.class, line.flow, Origin::Late)));
+            match line.claimant {
+                Some(client) => self.claims.add_late(client, line.place(slice)),
+                None => self.places.push(Reverse((slice, line.priority_key, line.class, line.flow, Origin::Late))),
+            }
         }
     }
 
@@ -193,11 +209,10 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         let start = start(self.pass(flow), self.virtual_now);
         self.virtual_now = self.virtual_now.max(start);
         self.passes.insert(flow, start.saturating_add(self.state.shares.stride(flow)));
-        if !self.state.has_vote_capacity(job) || !(self.wanted)(job) {
-            return None;
-        }
-        self.awards = self.awards.wrapping_add(1);
-        Some(job)
+        let is_served = self.state.has_vote_capacity(job) && (self.wanted)(job);
+        self.claims.count(job, is_served);
+        self.awards = self.awards.wrapping_add(is_served.into());
+        is_served.then_some(job)
     }
 
     fn next_urgent(&mut self) -> Option<&'a Arc<Job>> {
@@ -207,7 +222,8 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         {
             self.urgent_looks -= 1;
             self.open_urgent((class, deadline, id));
-            let owner = self.state.jobs.get(&id).map(|job| Owner::of(job.source, &job.spec, self.state.level).flow);
+            let job = self.state.jobs.get(&id).filter(|job| self.claims.admits(job));
+            let owner = job.map(|job| Owner::of(job.source, &job.spec, self.state.level).flow);
             if let Some(job) = owner.and_then(|owner| self.serve(id, owner)) {
                 return Some(job);
             }
@@ -216,30 +232,63 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
     }
 
     fn next_in_turn(&mut self) -> Option<&'a Arc<Job>> {
-        while self.looks > 0
-            && let Some(Reverse((slice, turn, class, flow, origin))) = self.places.pop()
-        {
-            if origin == Origin::Head {
-                self.open_head((class, slice, turn, flow));
-            }
-            let present = self.pass(flow) / EVEN_AWARDS;
-            if present > slice {
-                let origin = if origin == Origin::Head { Origin::Line } else { origin };
-                self.places.push(Reverse((present, turn, class, flow, origin)));
-                continue;
-            }
-            let job = self.serve(turn.3, flow);
-            if origin != Origin::Late
-                && let Some(next) = self.state.index.next_turn(flow, class, turn)
-            {
-                let slice = self.pass(flow) / EVEN_AWARDS;
-                self.places.push(Reverse((slice, next, class, flow, Origin::Line)));
-            }
+        while self.looks > 0 {
+            let plain = self.first_plain();
+            let claim = self.claims.peek(&mut self.looks).filter(|claim| self.is_before(*claim, plain));
+            let job = match claim {
+                Some((next, _)) => {
+                    self.claims.advance();
+                    self.serve(next.job(), next.flow)
+                }
+                None if plain.is_some() && self.looks > 0 => self.serve_plain(),
+                None => return None,
+            };
             if job.is_some() {
                 return job;
             }
         }
         None
+    }
+
+    /// Whether the `next` job with a claim goes before the first job without one. It takes the `best` place of any job
+    /// with a claim, but its flow gets no more than its share of the awards by that.
+    fn is_before(&self, (next, best): (Place, Place), plain: Option<(u64, PriorityKey)>) -> bool {
+        let slice = |place: Place| self.pass(place.flow) / EVEN_AWARDS;
+        plain.is_none_or(|plain| (slice(best), best.key).min((slice(next), next.key)) < plain && slice(next) <= plain.0)
+    }
+
+    /// The slice and the key of the first job without a claim.
+    fn first_plain(&mut self) -> Option<(u64, PriorityKey)> {
+        loop {
+            let &Reverse((slice, turn, class, flow, _)) = self.places.peek()?;
+            let present = self.pass(flow) / EVEN_AWARDS;
+            if present <= slice {
+                return Some((slice, turn));
+            }
+            let (.., origin) = self.pop_plain()?;
+            let origin = if origin == Origin::Head { Origin::Line } else { origin };
+            self.places.push(Reverse((present, turn, class, flow, origin)));
+        }
+    }
+
+    fn pop_plain(&mut self) -> Option<HeapEntry> {
+        let Reverse(entry @ (slice, turn, class, flow, origin)) = self.places.pop()?;
+        if origin == Origin::Head {
+            self.open_head((class, slice, turn, flow));
+        }
+        Some(entry)
+    }
+
+    fn serve_plain(&mut self) -> Option<&'a Arc<Job>> {
+        let (_, turn, class, flow, origin) = self.pop_plain()?;
+        let job = self.serve(turn.3, flow);
+        if origin != Origin::Late
+            && let Some(next) = self.state.index.next_turn(flow, class, turn)
+        {
+            let slice = self.pass(flow) / EVEN_AWARDS;
+            self.places.push(Reverse((slice, next, class, flow, Origin::Line)));
+        }
+        job
     }
 }
 
@@ -259,7 +308,8 @@ impl<'a, W: FnMut(&Job) -> bool> Iterator for ServiceOrder<'a, W> {
 impl State {
     /// Open jobs in the order of service.
     ///
-    /// `now` may be ahead of the log's clock. Jobs whose deadline has passed by `now` are left out.
+    /// `now` may be ahead of the log's clock. Jobs whose deadline has passed by `now` are left out, and so are those that
+    /// wait for their client's limit.
     pub fn open_jobs(&self, now: Timestamp) -> impl Iterator<Item = &Arc<Job>> {
         self.serving(now, |_, _| true, |_| true)
     }

@@ -1,6 +1,6 @@
 //! The keys by which open jobs are sorted. [`super::queue`] explains the order.
 
-use super::fair_queueing::{Flow, Owner};
+use super::fair_queueing::{Client, Flow, Owner};
 use super::ids::JobId;
 use super::job::Job;
 use super::matching::{Class, class};
@@ -29,12 +29,34 @@ pub(super) struct QueueKey {
     pub(super) flow: Flow,
     pub(super) class: Class,
     pub(super) priority_key: PriorityKey,
+    /// The client, if the job has a [claim](super::shares).
+    pub(super) claimant: Option<Client>,
+}
+
+/// The position of an open job among those of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    pub(super) slice: u64,
+    pub(super) key: PriorityKey,
+    pub(super) class: Class,
+    pub(super) flow: Flow,
+}
+
+impl Place {
+    pub(super) fn job(&self) -> JobId {
+        self.key.3
+    }
 }
 
 impl QueueKey {
     pub(super) fn of(job: &Job, level: u32) -> Self {
-        let flow = Owner::of(job.source, &job.spec, level).flow;
-        Self { flow, class: class(&job.spec), priority_key: priority_key(job) }
+        let Owner { client, flow } = Owner::of(job.source, &job.spec, level);
+        let claimant = job.spec.claim().map(|_| client);
+        Self { flow, class: class(&job.spec), priority_key: priority_key(job), claimant }
+    }
+
+    pub(super) fn place(&self, slice: u64) -> Place {
+        Place { slice, key: self.priority_key, class: self.class, flow: self.flow }
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {

@@ -36,10 +36,14 @@ impl State {
         if self.is_in_turn_only(line.flow, now) {
             return QueuePosition { ahead: own, exact: true };
         }
-        match self.open_jobs(now).take(EXACT).position(|open| open.id == job.id) {
-            Some(ahead) => QueuePosition { ahead, exact: true },
-            None => QueuePosition { ahead: own.max(EXACT), exact: false },
+        let mut ahead = 0;
+        for open in self.open_jobs(now).take(EXACT) {
+            if open.id == job.id {
+                return QueuePosition { ahead, exact: true };
+            }
+            ahead += 1;
         }
+        QueuePosition { ahead: own.max(ahead), exact: false }
     }
 
     /// The first job of each queue of open jobs, and the length of that queue. Its jobs have the same requirements.
@@ -58,13 +62,14 @@ impl State {
         oldest.find(|job| !online().any(|worker| may_win(&job.spec, worker, None))).map(|job| job.queued_at)
     }
 
-    /// Whether the order is simply that of the priority keys: only one flow waits, no job has a deadline or has
-    /// just become due, and none waits for votes.
+    /// Whether the order is simply that of the priority keys: only one flow waits, nobody has a limit, no job has a
+    /// deadline or has just become due, and none waits for votes.
     fn is_in_turn_only(&self, flow: Flow, now: Timestamp) -> bool {
         let index = &self.index;
         let is_alone = index.lines.keys().next().is_none_or(|first| first.0 == flow)
             && index.lines.keys_after(Some((flow, Class::MAX, LAST))).next().is_none();
         is_alone
+            && !self.share_rules().has_limits()
             && index.urgent.len() == 0
             && index.waiting.first().is_none_or(|((due, _), ())| *due > now)
             && index.ballot_bytes < self.limits.ballot_bytes

@@ -88,7 +88,7 @@ const OFFERS_VERSION: u32 = 16;
 /// The format since [`PEOPLE`]: bound clients, repairs, and lists of batches.
 const PEOPLE_VERSION: u32 = 17;
 
-/// The format since [`RUNS`], and the newest that this build reads: more extensions.
+/// The format since [`RUNS`], and the newest that this build reads: more extensions, and the limits of shares.
 pub const FORMAT: u32 = 18;
 
 #[derive(Debug, thiserror::Error)]
@@ -191,6 +191,9 @@ impl State {
             people::write(&self.ledger, &mut writer)?;
             batches::write_lists(&self.batches, &mut writer)?;
         }
+        if self.format() >= FORMAT {
+            access::write_shares(&self.access, &mut writer)?;
+        }
         writer.end()
     }
 
@@ -249,8 +252,8 @@ impl State {
         let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let (mut ledger, lots, files, access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
-        let batches = read_last(reader, layout, &mut ledger)?;
+        let (mut ledger, lots, files, mut access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
+        let batches = read_last(reader, layout, &mut ledger, &mut access)?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
         let idempotency_keys =
@@ -385,11 +388,19 @@ fn read_from_level_5<R: Read>(
     Ok((Ledger { books, ..ledger }, lots, files, access))
 }
 
-fn read_last<R: Read>(mut reader: Reader<'_, R>, layout: u32, ledger: &mut Ledger) -> Result<Batches, Error> {
+fn read_last<R: Read>(
+    mut reader: Reader<'_, R>,
+    layout: u32,
+    ledger: &mut Ledger,
+    access: &mut Access,
+) -> Result<Batches, Error> {
     let mut batches = if layout >= OFFERS_VERSION { batches::read_marks(&mut reader)? } else { Default::default() };
     if layout >= PEOPLE_VERSION {
         people::read(&mut reader, ledger)?;
         batches::read_lists(&mut reader, &mut batches)?;
+    }
+    if layout >= FORMAT {
+        access.shares = access::read_shares(&mut reader)?;
     }
     reader.end().map(|()| batches)
 }

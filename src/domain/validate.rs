@@ -155,6 +155,7 @@ fn access(act: &AccessCommand) -> CheckResult {
         AccessCommand::Books(command) => command.check(),
         AccessCommand::Bind(binding) => binding.check(),
         AccessCommand::Repair(repair) => repair.check(),
+        AccessCommand::Share(command) => command.check(),
         AccessCommand::Ticket(command) => ensure(command.is_sound(), || "the invitation is not valid".to_owned()),
         AccessCommand::Renew { ttl_ms, .. } => range("ttl_ms", ttl_ms.unwrap_or(1), 1, TOKEN_TTL_MAX_MS),
         AccessCommand::SetKafka(rights) => accounts(&rights.accounts),
@@ -302,6 +303,7 @@ fn spec(spec: &JobSpec) -> CheckResult {
     ensure(is_consistent, || "the job cannot have checkpoints".to_owned())?;
     ensure(spec.keep_warm_secs().is_none() || spec.may_share_a_process(), || "the job cannot be kept warm".to_owned())?;
     ensure(spec.ssh().is_none() || spec.may_permit_ssh(), || "the job cannot permit SSH".to_owned())?;
+    ensure(!spec.is_preemptible() || spec.may_be_preemptible(), || "the job cannot be preemptible".to_owned())?;
     spec.check().map_or(Ok(()), |check| self::check(spec, check))?;
     spec.price_escalation.map_or(Ok(()), |escalation| escalation.check(spec.max_price))?;
     ensure(spec.weights.is_none_or(|weights| weights.are_sane()), || {
@@ -338,7 +340,9 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::SecretNames(names) => names.len() <= LIST_MAX && names.iter().all(|name| is_variable_name(name)),
         JobExtension::SecretsFile(_) | JobExtension::Check(_) | JobExtension::Metered => true,
         JobExtension::MapSize(_) | JobExtension::FailedParents(_) => true,
-        JobExtension::NotResumable | JobExtension::Unsaved(_) | JobExtension::Ssh(_) => true,
+        JobExtension::NotResumable | JobExtension::Unsaved(_) | JobExtension::Ssh(_) | JobExtension::Preemptible => {
+            true
+        }
         JobExtension::Run(labels) => labels.is_valid(),
         JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::CallsNotes(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,

@@ -69,5 +69,6 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
         extensions.push(JobExtension::Run(run.checked()?.into()));
     }
     extensions.extend((submission.resumable == Some(false)).then_some(JobExtension::NotResumable));
+    extensions.extend((submission.preemptible == Some(true)).then_some(JobExtension::Preemptible));
     Ok(extensions)
 }

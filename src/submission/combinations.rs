@@ -19,6 +19,11 @@ pub const RULES: &[Rule] = &[
     SAVE_GRACE.needs(SAVE_EVERY, "save_grace_secs needs save_every_secs"),
     NOT_RESUMABLE.needs(SAVE_EVERY, "resumable cannot be false without save_every_secs"),
     RUN.needs(SAVE_EVERY, "run needs save_every_secs"),
+    PREEMPTIBLE
+        .needs(SAVE_EVERY, "preemptible needs save_every_secs, and a program that continues from its checkpoint"),
+    PREEMPTIBLE.excludes(NOT_RESUMABLE, "preemptible cannot be combined with resumable: false"),
+    PREEMPTIBLE
+        .excludes(DEADLINE, "preemptible cannot be combined with deadline, which a preemption could make it miss"),
     SAVE_EVERY.excludes(REDUNDANCY, "save_every_secs cannot be combined with redundancy"),
     SAVE_EVERY.excludes(CHECK, "save_every_secs cannot be combined with check"),
     SAVE_EVERY.excludes(NOT_METERED, "save_every_secs cannot be combined with metered: false"),
@@ -83,6 +88,7 @@ const JUDGE_TYPE: Term = term("`check.type`", |job| job.check.as_ref().is_some_a
 const KEEP_WARM: Term = term("`keep_warm_secs`", |job| job.keep_warm_secs.is_some());
 const MAX_PRICE: Term = term("`max_price`", |job| job.max_price.is_some());
 const METERED: Term = term("`metered`", |job| job.metered == Some(true));
+const DEADLINE: Term = term("`deadline`", |job| job.deadline.is_some());
 const MODEL: Term = term("`model`", |job| job.model.is_some());
 const MODEL_LIMITS: Term = term("`model_limits`", |job| job.model_limits.is_some());
 const MODEL_PATH: Term = term("`model_path`", |job| job.model_path.is_some());
@@ -92,6 +98,7 @@ const NOT_RESUMABLE: Term = term("`resumable: false`", |job| job.resumable == So
 const OUTPUTS: Term = term("`outputs`", |job| job.outputs == Some(true));
 const PARENT_OUTPUTS: Term = term("`input_of`, or `output_of` or `outputs_of` in `files`", has_parent_outputs);
 const PAYLOAD: Term = term("`payload`", |job| job.payload.is_some());
+const PREEMPTIBLE: Term = term("`preemptible`", |job| job.preemptible == Some(true));
 const REDUNDANCY: Term = term("`redundancy` above 1", |job| job.redundancy.is_some_and(|runs| runs.0 > 1));
 const RESUME_FROM: Term = term("`resume_from`", |job| job.resume_from.is_some());
 const RUN: Term = term("`run`", |job| job.run.is_some());

@@ -202,6 +202,9 @@ pub struct Submission {
     pub resume_from: Option<checkpoints::CheckpointDto>,
     /// false: once the job has stored a checkpoint, no further attempt follows. Needs feature level 8.
     pub resumable: Option<bool>,
+    /// The job may pass its client's limit, and is saved and stopped when others need the room. Needs `save_every_secs` and
+    /// feature level 8.
+    pub preemptible: Option<bool>,
     #[serde(default, deserialize_with = "decode::object")]
     pub run: Option<RunDto>,
     pub ssh: Option<ssh::SshDto>,

@@ -134,6 +134,7 @@ impl Submission {
             E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) | E::CallsNotes(_) | E::FailedParents(_) => {}
             E::Run(labels) => self.run = Some(super::RunDto::of(labels)),
             E::NotResumable => self.resumable = Some(false),
+            E::Preemptible => self.preemptible = Some(true),
             E::Ssh(ssh) => self.ssh = Some(super::ssh::SshDto::of(*ssh)),
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),

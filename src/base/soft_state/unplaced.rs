@@ -27,6 +27,7 @@ struct Inner {
     order: BTreeMap<u64, JobId>,
     last: u64,
     set_aside: BTreeMap<JobId, WorkerId>,
+    preempting: BTreeMap<JobId, WorkerId>,
 }
 
 impl UnplacedRounds {
@@ -56,6 +57,15 @@ impl UnplacedRounds {
     /// Replaces the list of the jobs for which a worker keeps room free.
     pub fn note_set_aside(&self, all: BTreeMap<JobId, WorkerId>) {
         self.lock().set_aside = all;
+    }
+
+    /// Replaces the list of the jobs for which preemptible ones make room on a worker.
+    pub fn note_preempting(&self, all: BTreeMap<JobId, WorkerId>) {
+        self.lock().preempting = all;
+    }
+
+    pub fn preempting_for(&self, job: JobId) -> Option<WorkerId> {
+        self.lock().preempting.get(&job).copied()
     }
 
     pub fn set_aside_for(&self, job: JobId) -> Option<WorkerId> {

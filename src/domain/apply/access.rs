@@ -142,8 +142,16 @@ impl Applier<'_> {
             AccessCommand::Ticket(command) => return self.tickets(command),
             AccessCommand::Bind(binding) => return self.bind(binding),
             AccessCommand::Repair(repair) => return self.repair(repair),
+            AccessCommand::Share(command) => return self.change_shares(command),
         }
         Ok(true)
+    }
+
+    /// Fails unless a token or an invitation belongs to the client.
+    pub(super) fn ensure_client(&self, name: &str) -> Result<(), String> {
+        let access = &self.state.access;
+        let is_known = access.client_name(ClientId::of(name)).is_some() || access.tickets().any(|it| *it.name == *name);
+        is_known.then_some(()).ok_or_else(|| format!("no token or invitation belongs to the client {name:?}"))
     }
 
     fn require_tokens(&mut self, trial_ms: Option<u64>) -> bool {

@@ -11,10 +11,7 @@ use crate::{JobId, Price};
 impl Applier<'_> {
     pub(super) fn bind(&mut self, Binding { client: name, terms }: &Binding) -> Result<bool, AccessError> {
         let client = ClientId::of(name);
-        let is_invited = || self.state.access.tickets().any(|ticket| ticket.name == *name);
-        if self.state.access.client_name(client).is_none() && !is_invited() {
-            return Err(AccessError::CreditRefused(format!("no token or invitation belongs to the client {name:?}")));
-        }
+        self.ensure_client(name).map_err(AccessError::CreditRefused)?;
         self.touched.balances.insert(client);
         let ledger = &mut self.state.ledger;
         let Some(terms) = terms else { return Ok(ledger.bound.remove(&client).is_some()) };

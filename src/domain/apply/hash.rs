@@ -7,7 +7,7 @@ use super::{Position, Touched};
 use crate::books::Month;
 use crate::command::Reply;
 use crate::encoding::encode;
-use crate::feature_level::{ACCESS, BILLS, MARKET, PEOPLE, Rule};
+use crate::feature_level::{ACCESS, BILLS, MARKET, PEOPLE, RUNS, Rule};
 use crate::{Digest, State, Timestamp};
 
 impl State {
@@ -77,6 +77,9 @@ impl State {
         }
         if self.level >= PEOPLE {
             self.absorb_people(touched, &mut hash, &mut buffer);
+        }
+        if self.level >= RUNS && touched.access {
+            absorb(&mut hash, &mut buffer, self.share_rules());
         }
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);

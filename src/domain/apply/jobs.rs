@@ -46,6 +46,7 @@ impl Applier<'_> {
             None => {}
         }
         self.check_files(submit.source, &submit.spec)?;
+        self.check_claim(submit.source, &submit.spec)?;
         self.check_parents(submit)?;
         self.ensure_checkable(id, &submit.spec)?;
         let bytes = submit.payload.as_ref().map_or(0, Vec::len) + text_bytes(&submit.spec);
@@ -216,6 +217,7 @@ impl Applier<'_> {
             .map_err(Rejection::Invalid)?;
         let known = self.state.workers.get(&worker).ok_or(Rejection::UnknownWorker(worker))?;
         self.check_available(known, job, evidence).map_err(|why| Rejection::NotAvailable { worker, why })?;
+        self.check_holding(job)?;
         if let Some(needed) = self.unpayable(job, known, price) {
             self.note_shortage(id, Some(needed));
             return Ok(Applied::Unchanged);

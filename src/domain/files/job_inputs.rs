@@ -173,6 +173,7 @@ impl Capabilities {
             (Requirement::SaveEverySecs, checkpoints::PARTS, spec.has_split_checkpoint()),
             (Requirement::SaveEverySecs, checkpoints::GRACE, spec.save_grace_secs().is_some()),
             (Requirement::SaveEverySecs, crate::project_run::FEATURE, spec.is_run()),
+            (Requirement::Preemptible, crate::shares::PREEMPT_FEATURE, spec.is_preemptible()),
         ];
         if let Some((field, feature, _)) =
             needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))

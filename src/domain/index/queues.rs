@@ -1,10 +1,10 @@
 //! The queues of open jobs, one for each flow and class, and their first jobs.
 
 use super::Index;
-use crate::fair_queueing::{EVEN_AWARDS, Flow};
+use crate::fair_queueing::{Client, EVEN_AWARDS, Flow, Owner};
 use crate::ids::JobId;
 use crate::matching::Class;
-use crate::queue_key::{FIRST, LAST, PriorityKey, QueueHead, QueueKey};
+use crate::queue_key::{FIRST, LAST, Place, PriorityKey, QueueHead, QueueKey};
 use crate::time::Timestamp;
 
 impl Index {
@@ -30,6 +30,10 @@ impl Index {
             }
             if let Some(turn) = is {
                 self.heads.add((line.class, slice, turn, line.flow));
+            }
+            if let Some(client) = line.claimant {
+                let [was, is] = [was, is].map(|key| key.map(|key| (client, Place { key, ..line.place(slice) })));
+                super::swap(&mut self.claims, was, is);
             }
         }
         match (known, self.knows(line.class)) {
@@ -63,7 +67,7 @@ impl Index {
     }
 
     /// Moves the heads of a flow's queues to another slice.
-    pub(super) fn reslice(&mut self, flow: Flow, was: u64, is: u64) {
+    pub(super) fn reslice(&mut self, Owner { client, flow }: Owner, was: u64, is: u64) {
         let mut after = (flow, 0, FIRST);
         while let Some(&(owner, class, turn)) = self.lines.keys_after(Some(after)).next() {
             if owner != flow {
@@ -71,12 +75,20 @@ impl Index {
             }
             self.heads.remove(&(class, was, turn, flow));
             self.heads.add((class, is, turn, flow));
+            let place = Place { slice: was, key: turn, class, flow };
+            if self.claims.remove(&(client, place)).is_some() {
+                self.claims.add((client, Place { slice: is, ..place }));
+            }
             after = (flow, class, LAST);
         }
     }
 
     pub(crate) fn next_head(&self, after: QueueHead) -> Option<QueueHead> {
         self.heads.keys_after(Some(after)).next().filter(|head| head.0 == after.0).copied()
+    }
+
+    pub(crate) fn next_claim(&self, client: Client, after: Place) -> Option<Place> {
+        self.claims.keys_after(Some((client, after))).next().filter(|next| next.0 == client).map(|next| next.1)
     }
 
     pub(crate) fn next_urgent(&self, after: (Class, Timestamp, JobId)) -> Option<(Class, Timestamp, JobId)> {

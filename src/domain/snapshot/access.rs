@@ -1,4 +1,4 @@
-//! The sections of a snapshot with tokens, admitted workers, the audit and tickets.
+//! The sections of a snapshot with tokens, admitted workers, the audit, tickets and the limits of shares.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use super::{Error, Section, damaged};
 use crate::access::{ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, TICKETS_MAX, TOKENS_MAX, Token};
 use crate::ids::WorkerId;
 use crate::kafka::Epochs;
+use crate::shares::ShareRules;
 use crate::state::State;
 
 /// The fields that [`crate::feature_level::ACCESS`] adds to the head.
@@ -46,6 +47,7 @@ pub(super) fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access
     let access = Access {
         clients: Default::default(),
         tickets: Default::default(),
+        shares: Default::default(),
         policy: head.policy.clone(),
         tokens: reader.map(Section::Tokens, head.tokens, |token: Arc<Token>| (token.id, token))?,
         admitted: reader.map(Section::Admitted, head.admitted, |worker: WorkerId| (worker, ()))?,
@@ -67,4 +69,13 @@ pub(super) fn read_tickets<R: Read>(reader: &mut Reader<'_, R>, access: Access) 
     let count = count.get(&0).filter(|count| **count <= TICKETS_MAX as u64);
     let count = *count.ok_or_else(|| damaged("the number of tickets is missing or too high"))?;
     Ok(Access { tickets: reader.map(Section::Tickets, count, |entry| entry)?, ..access })
+}
+
+pub(super) fn write_shares<W: Write>(access: &Access, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+    writer.section(Section::ShareRules, std::iter::once((0u8, &access.shares)))
+}
+
+pub(super) fn read_shares<R: Read>(reader: &mut Reader<'_, R>) -> Result<Arc<ShareRules>, Error> {
+    let rules = reader.map(Section::ShareRules, 1, |rules: (u8, Arc<ShareRules>)| rules)?;
+    rules.get(&0).cloned().ok_or_else(|| damaged("the limits of shares are missing"))
 }

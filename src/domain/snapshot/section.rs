@@ -68,4 +68,5 @@ pub(super) enum Section {
     Corrections = 64,
     ListCount = 65,
     Lists = 66,
+    ShareRules = 67,
 }

@@ -124,6 +124,7 @@ fn access_kind(act: &AccessCommand) -> &'static str {
         AccessCommand::Renew { .. } => "access renew",
         AccessCommand::Ticket(_) => "access ticket",
         AccessCommand::Bind(_) => "access bind",
+        AccessCommand::Share(_) => "access share",
         AccessCommand::Repair(_) => "access repair",
     }
 }

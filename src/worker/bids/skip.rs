@@ -57,7 +57,7 @@ impl Skip {
             Some(R::Check) => Self::Checked,
             Some(R::Model) => Self::Model,
             Some(R::SaveEverySecs) => Self::Checkpoints,
-            Some(R::Workers | R::Shared | R::Secrets | R::Resources | R::GpuModel | R::Ssh)
+            Some(R::Workers | R::Shared | R::Secrets | R::Resources | R::GpuModel | R::Ssh | R::Preemptible)
             | Some(R::MinCpuCores | R::MinRamGb | R::MinGpuMemoryGb | R::MinReputation | R::RequiredFrameworks)
             | Some(R::MinCuda | R::MinComputeCapability | R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
             | None => Self::Requirements,
@@ -98,7 +98,9 @@ impl Skip {
             Self::UnknownClient => {
                 ("unknown_client", "have no token or come from an open cluster, for a type with runs_client_code")
             }
-            Self::UnpaidClient => ("unpaid_client", "are from a client above limits.max_unpaid_percent"),
+            Self::UnpaidClient => {
+                ("unpaid_client", "are from a client above limits.max_unpaid_percent, whose count halves every day")
+            }
             Self::BidHook => ("bid_hook", "the [bidding] command has not accepted"),
             Self::Unavailable => {
                 ("unavailable", "came outside this worker's hours, or while it or their type was paused")

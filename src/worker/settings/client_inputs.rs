@@ -6,12 +6,10 @@ use ciro_base::wire;
 use ciro_domain::container::ARCHITECTURE;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::files::{ANY_VARIABLE, AcceptedInputs, is_variable_name};
+use ciro_domain::shares::PREEMPT_FEATURE;
 
 use crate::config::{self, Layered};
 use crate::executor::{Action, JobTypeConfig};
-
-/// The feature of workers that make room for a waiting job at the leader's request.
-const PREEMPT: &str = "preempt";
 
 pub(super) fn check(layered: &Layered, kind: &str, job: &config::Job) -> Result<(), config::Error> {
     let refuse = |key: &str, detail: String| Err(layered.refuse(format!("jobs.{kind}.{key}"), detail));
@@ -83,7 +81,7 @@ pub(super) fn extensions(
         job_types.values().any(|it| matches!(&it.action, Action::Command(program) if program.client.takes_any));
     let features = wire::FEATURES
         .into_iter()
-        .chain([PREEMPT])
+        .chain([PREEMPT_FEATURE])
         .chain(of_prices)
         .chain(takes_any.then_some(ANY_VARIABLE))
         .map(str::to_owned);

@@ -1,0 +1,81 @@
+//! What the state says about limits and holdings.
+
+use super::admission::Admission;
+use super::line::Line;
+use super::{Holding, Limit, LimitWait, ShareRules};
+use crate::access::ClientId;
+use crate::fair_queueing::{EVEN_AWARDS, Owner};
+use crate::job::Source;
+use crate::queue_key::QueueKey;
+use crate::resources::Resources;
+use crate::{Job, State, Timestamp};
+
+impl State {
+    pub fn share_rules(&self) -> &ShareRules {
+        &self.access.shares
+    }
+
+    /// Only jobs that were submitted with a token have a limit.
+    pub fn limit_for(&self, source: Source) -> Limit {
+        match source {
+            Source::Client(client) => self.share_rules().limit_of(client),
+            Source::Api | Source::Kafka | Source::Chain => Limit::default(),
+        }
+    }
+
+    /// The client whose share the job counts for. Without a token, it is a digest that has no name.
+    pub fn claimant(&self, job: &Job) -> ClientId {
+        ClientId(Owner::of(job.source, &job.spec, self.level).client.to_be_bytes())
+    }
+
+    pub fn holding(&self, ClientId(client): ClientId) -> Holding {
+        self.index.holdings.of(u64::from_be_bytes(client))
+    }
+
+    /// The clients that hold something.
+    pub fn holdings(&self) -> impl Iterator<Item = (ClientId, Holding)> {
+        self.index.holdings.held.iter().map(|(client, holding)| (ClientId(client.to_be_bytes()), *holding))
+    }
+
+    /// The resources of all workers that are not offline.
+    pub fn capacity(&self) -> Resources {
+        let present = self.workers().filter(|worker| worker.is_present());
+        present.map(|worker| worker.capabilities.resources()).fold(Resources::default(), Resources::plus)
+    }
+
+    /// Why its client's limit keeps a job that needs a run from being offered, if it does.
+    pub fn limit_wait(&self, job: &Job) -> Option<LimitWait> {
+        let limit = self.limit_for(job.source);
+        let claim = job.spec.claim().filter(|claim| limit.counts(*claim))?;
+        let holding = self.holding(self.claimant(job));
+        if job.spec.is_preemptible() {
+            return (holding.unsaved > 0 && self.would_pass_limit(job)).then_some(LimitWait::Unsaved);
+        }
+        let key = QueueKey::of(job, self.level);
+        let mut line = Line::of(self, key.claimant?);
+        if job.next_attempt_at > self.now {
+            line.push(key.place(self.shares.pass(key.flow) / EVEN_AWARDS));
+        }
+        Admission::of(self, limit, holding.ordinary, line).wait_of(job.id, key.class, claim)
+    }
+
+    /// Whether the job is preemptible, and its start would take its client past the limit.
+    pub fn would_pass_limit(&self, job: &Job) -> bool {
+        let passes = |claim| !self.limit_for(job.source).allows(self.holding(self.claimant(job)).all(), claim);
+        job.spec.is_preemptible() && job.spec.claim().is_some_and(passes)
+    }
+}
+
+impl Job {
+    /// Whether the job would continue later if its worker handed it back at the time `by`, and would lose nothing.
+    pub fn can_give_way(&self, by: Timestamp) -> bool {
+        let Some(run) = self.runs_in_force().next() else { return false };
+        let used_ms = by.since(run.award.assigned_at);
+        if !self.spec.is_preemptible() || self.has_failed_to_save() || used_ms >= self.time_limit_ms(run) {
+            return false;
+        }
+        let mut charged = self.clone();
+        charged.record_paid_time(used_ms);
+        charged.budget_obstacle().is_none()
+    }
+}
