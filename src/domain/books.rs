@@ -155,6 +155,18 @@ impl State {
         &self.ledger.books
     }
 
+    /// Whether a first unit would give a value to stored numbers: to credit, earnings, price limits or bids.
+    pub fn has_amounts(&self) -> bool {
+        let ledger = &self.ledger;
+        let has_books = ledger.totals.first().is_some() || ledger.books.payees.first().is_some();
+        let token_limits = ledger.tokens.iter().map(|(_, terms)| terms.max_price);
+        let client_limits = ledger.bound.iter().map(|(_, terms)| terms.max_price);
+        let earnings = self.accounts.workers.iter().map(|(_, it)| Some(it.unsettled.plus(it.owed).plus(it.paid)));
+        let of_jobs = self.active_jobs_after(None).flat_map(|job| [job.spec.max_price, job.price()]);
+        let amounts = token_limits.chain(client_limits).chain(earnings).chain(of_jobs);
+        has_books || amounts.flatten().any(|amount| amount.0 > 0)
+    }
+
     /// The label of the amounts in statements and payouts. A chain that is added later does not replace a unit.
     pub fn currency_of_books(&self) -> Option<&Currency> {
         self.books().unit().or(self.currency())

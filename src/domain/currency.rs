@@ -3,7 +3,9 @@
 //! Invariants
 //!
 //! * A plain integer is always in the token's smallest unit.
-//! * An amount that somebody wrote is converted exactly or refused. Only displayed amounts are rounded.
+//! * An amount that somebody wrote is converted exactly or refused. Only displayed amounts of tokens with more than
+//!   [`USUAL_DECIMALS`] are rounded.
+//! * The web UI (`amounts.js`) and the Python package (`_amounts.py`) show amounts by the same rules.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,7 +17,10 @@ use crate::Price;
 /// 10^38 is the highest power of ten that an amount can hold.
 const DECIMALS_MAX: u32 = 38;
 
-/// A displayed amount keeps at least this many significant digits, and this many decimals.
+/// The decimals of a unit whose operator names none. Currencies with at most so many are shown as ordinary money.
+pub const USUAL_DECIMALS: u32 = 6;
+
+/// A rounded amount keeps at least this many significant digits, and this many decimals.
 const SHOWN_DIGITS: u32 = 6;
 const SHOWN_DECIMALS: u32 = 4;
 
@@ -74,23 +79,49 @@ impl Currency {
         format!("{}{}", if amount < 0 { "-" } else { "" }, number.trim_end_matches('.'))
     }
 
+    /// An amount for people, with its sign and symbol. Ordinary money keeps its cents, and has more digits only where
+    /// the amount has them: `-2.50 EUR` and `0.00125 EUR`.
+    pub fn unrounded(&self, amount: i128) -> String {
+        format!("{}{}", if amount < 0 { "-" } else { "" }, self.written(amount.unsigned_abs(), self.decimals))
+    }
+
+    /// Writes `digits` ÷ 10^`scale` with the symbol.
+    fn written(&self, digits: u128, scale: u32) -> String {
+        let kept = match self.decimals {
+            0..=3 => self.decimals as usize,
+            4..=USUAL_DECIMALS => 2,
+            _ => 0,
+        };
+        let number = with_point(digits, scale);
+        let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));
+        let number = format!("{whole}.{:0<kept$}", fraction.trim_end_matches('0'));
+        format!("{} {}", number.trim_end_matches('.'), self.symbol)
+    }
+
     /// Whether amounts mean the same in both. The case of the symbol does not matter.
     pub fn matches(&self, other: &Self) -> bool {
         self.symbol.eq_ignore_ascii_case(&other.symbol) && self.decimals == other.decimals
     }
 }
 
-/// An amount for people. Long fractions are rounded up, so that a displayed price is always enough. Cents keep their
-/// zeros.
+/// An amount for people, as [`Currency::unrounded`] writes it. Only the long fractions of a token are rounded up, so that
+/// a displayed price is always enough.
 pub fn show(amount: Price, currency: Option<&Currency>) -> String {
-    let Some(Currency { symbol, decimals }) = currency else { return amount.to_string() };
-    if (1..SHOWN_DECIMALS).contains(decimals) {
-        return format!("{} {symbol}", with_point(amount.0, *decimals));
+    let Some(currency) = currency else { return amount.to_string() };
+    let decimals = currency.decimals;
+    if decimals <= USUAL_DECIMALS {
+        return currency.written(amount.0, decimals);
     }
     let length = amount.0.checked_ilog10().unwrap_or(0) + 1;
     let dropped = length.saturating_sub(SHOWN_DIGITS).min(decimals.saturating_sub(SHOWN_DECIMALS));
     let digits = amount.0.div_ceil(10_u128.pow(dropped));
-    Amount::Tokens { digits, scale: decimals - dropped, symbol: symbol.clone() }.to_string()
+    currency.written(digits, decimals - dropped)
+}
+
+/// A hundredth of ordinary money. The value of a token is unknown, so there it is the smallest unit.
+pub fn cent(currency: Option<&Currency>) -> Price {
+    let decimals = currency.map(Currency::decimals).filter(|decimals| *decimals <= USUAL_DECIMALS);
+    Price(10_u128.pow(decimals.unwrap_or(0).saturating_sub(2)))
 }
 
 impl Amount {
@@ -211,6 +242,15 @@ mod tests {
         let (euro, yen) = (Currency::new("EUR", 2).unwrap(), Currency::new("JPY", 0).unwrap());
         assert_eq!([show(Price(250), Some(&euro)), show(Price(250), Some(&yen))], ["2.50 EUR", "250 JPY"]);
         assert_eq!([euro.exact(-5), euro.exact(0), yen.exact(-50)], ["-0.05", "0.00", "-50"]);
+    }
+
+    #[test]
+    fn six_decimals_are_shown_only_where_an_amount_has_them_and_are_never_rounded() {
+        let euro = Currency::new("EUR", 6).unwrap();
+        let shown = [0, 1, 1_250, 2_500_000, 19_999_970, 100_000_000].map(|units| show(Price(units), Some(&euro)));
+        assert_eq!(shown, ["0.00 EUR", "0.000001 EUR", "0.00125 EUR", "2.50 EUR", "19.99997 EUR", "100.00 EUR"]);
+        assert_eq!([euro.unrounded(-2_500_000), euro.unrounded(-30)], ["-2.50 EUR", "-0.00003 EUR"]);
+        assert_eq!(show(Price(2_500), Currency::new("KWD", 3).as_ref()), "2.500 KWD");
     }
 
     proptest! {

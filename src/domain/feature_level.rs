@@ -102,6 +102,8 @@ pub enum Rule {
     PayoutsLandFirst,
     /// When a cluster is closed, the workers of people who were removed are not admitted.
     RemovedStayOut,
+    /// Refusals of the books write 2.50 EUR, and not all decimals of the unit.
+    RefusalsWithoutZeros,
     /// A job type that runs clients' code may accept every variable.
     AnyVariable,
     /// A checkpoint of any size may have [parts](super::files), and a final one counts although its job was cancelled.
@@ -119,6 +121,7 @@ impl Rule {
             Self::LargerContext => OFFERS,
             Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => PEOPLE,
             Self::RemovedStayOut => PEOPLE,
+            Self::RefusalsWithoutZeros => RUNS,
             Self::AnyVariable | Self::SmallCheckpointParts => RUNS,
         }
     }

@@ -150,4 +150,13 @@ test("a client with a prepaid token sees its balance, and that its jobs wait for
   await follow(page, "Statement");
   await sees(page.getByRole("row", { name: "Correction" }), /<b>too much<\/b>\s*-0\.20\sEUR/);
   await sees(page.getByRole("row", { name: "Closing balance" }), /0\.10\sEUR/);
+
+  await cluster.call("/balances/unit", { symbol: null, relabel: true });
+  await cluster.call("/balances/unit", { symbol: "EUR", decimals: 6 });
+  await cluster.call("/balances/credit", { client: "lab", amount: "2500000", note: "more" });
+  await page.reload();
+  await sees(page.getByRole("row", { name: "Credit" }).last(), /more\s*2\.50\sEUR/);
+  await sees(page.getByRole("row", { name: "Correction" }), /-0\.00002\sEUR/);
+  await follow(page, "Overview");
+  await sees(page.getByRole("row", { name: "lab" }), /2\.49991\sEUR\s*0\.00\sEUR\s*0\.0002\sEUR/);
 });

@@ -129,6 +129,7 @@ pub fn note(state: &State, job: &Job) -> Option<String> {
         return Some(match has_passed {
             true => {
                 let results = counted(results, "result");
+                let cost = state.amount_in_words(*cost);
                 format!("trusted workers confirmed {sample} of the {results} of its lot, for a price of {cost}")
             }
             false => "it is not checked, because two trusted runs of a job of its batch gave different outputs".into(),

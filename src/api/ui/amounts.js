@@ -5,6 +5,9 @@ import { count } from "./format.js";
 /** The token in which Starknet takes its fees. */
 export const STRK = { symbol: "STRK", decimals: 18 };
 
+/** A currency with at most so many decimals is ordinary money, which is never rounded. */
+const USUAL_DECIMALS = 6;
+
 /** @type {Maybe<Api["Currency"]>} */
 let currency = null;
 
@@ -16,21 +19,18 @@ export function setCurrency(known) {
 export const symbol = () => currency?.symbol;
 
 /**
- * Long fractions are rounded up, to six significant digits and at least four decimals. Cents keep their zeros.
+ * The long fractions of a token are rounded up, to six significant digits and at least four decimals.
  * @param {Maybe<string>} units
  */
 export function amount(units, token = currency) {
   if (units == null || !token) return count(units);
-  if (token.decimals < 4) return exactAmount(units, token);
+  if (token.decimals <= USUAL_DECIMALS) return exactAmount(units, token);
   const step = 10n ** BigInt(Math.max(0, Math.min(units.length - 6, token.decimals - 4)));
-  const digits = String(((BigInt(units) + step - 1n) / step) * step).padStart(token.decimals + 1, "0");
-  const point = digits.length - token.decimals;
-  const fraction = digits.slice(point).replace(/0+$/, "");
-  return `${digits.slice(0, point)}${fraction && "."}${fraction}\u00a0${token.symbol}`;
+  return exactAmount(String(((BigInt(units) + step - 1n) / step) * step), token);
 }
 
 /**
- * An amount with its sign and all decimals.
+ * An amount with its sign. Ordinary money keeps its cents, and has more digits only where the amount has them.
  * @param {string} units
  * @param {Maybe<Api["Currency"]>} token
  */
@@ -38,15 +38,23 @@ export function exactAmount(units, token) {
   if (!token) return BigInt(units).toLocaleString();
   const digits = units.replace("-", "").padStart(token.decimals + 1, "0");
   const point = digits.length - token.decimals;
-  const number = `${digits.slice(0, point)}.${digits.slice(point)}`.replace(/\.$/, "");
+  const fraction = digits.slice(point).replace(/0+$/, "").padEnd(keptDecimals(token), "0");
+  const number = `${digits.slice(0, point)}${fraction && "."}${fraction}`;
   return `${units.startsWith("-") ? "-" : ""}${number}\u00a0${token.symbol}`;
 }
 
+/** @param {Api["Currency"]} token */
+function keptDecimals({ decimals }) {
+  if (decimals <= 3) return decimals;
+  return decimals <= USUAL_DECIMALS ? 2 : 0;
+}
+
 /**
- * Formats every word of a sentence that is a whole number.
+ * Formats every word of a sentence that is a whole number, and no factor.
  * @param {string} text
  */
-export const withAmounts = (text) => text.replace(/(?<= )\d+(?=[ ,;]|$)/g, (units) => amount(units) ?? units);
+export const withAmounts = (text) =>
+  text.replace(/(?<= )\d+(?=[ ,;]|$)(?! times )/g, (units) => amount(units) ?? units);
 
 /**
  * The smallest units of an amount that somebody typed, or null if it is not valid. A plain integer stays as it is.

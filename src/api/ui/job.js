@@ -151,7 +151,7 @@ function summary({ error, state, kept_by }, why, { progress, progress_message })
   const shown = ["completed", "cancelled"].includes(state) ? null : error;
   // The error follows in its own box.
   const detail = shown?.detail ? why.detail.replace(`: ${shown.detail} (${shown.code})`, "") : why.detail;
-  const isAboutAmounts = ["price_too_low", "balance_low"].includes(why.reason);
+  const isAboutAmounts = ["price_too_low", "balance_low", "awaits_cheaper_worker"].includes(why.reason);
   return h(
     state === "failed" ? "section.card.alarm" : "section.card",
     {},

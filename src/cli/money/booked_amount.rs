@@ -3,7 +3,8 @@
 use std::str::FromStr;
 
 use ciro_domain::Price;
-use ciro_domain::currency::{Amount, Currency, NotAnAmount};
+use ciro_domain::books::is_chain_token;
+use ciro_domain::currency::{Amount, Currency, NotAnAmount, USUAL_DECIMALS};
 
 use crate::error::Failure;
 
@@ -28,15 +29,25 @@ impl FromStr for BookedAmount {
 impl BookedAmount {
     /// The amount in the smallest unit. `name` is for errors.
     pub(crate) fn resolve(&self, name: &str, currency: Option<&Currency>) -> Result<Price, Failure> {
-        if let Some(((whole, rest), currency)) = self.groups.as_ref().zip(currency.filter(|it| it.decimals() < 3)) {
+        if let Some(((whole, rest), currency)) = self.groups.as_ref().zip(currency.filter(|it| has_ambiguous_point(it)))
+        {
             let symbol = currency.symbol();
-            let message = format!("{name}: {whole}.{rest} is ambiguous, because the unit is {}", currency.describe());
+            let fraction = match currency.decimals() {
+                USUAL_DECIMALS => format!("{whole}.{rest}0{symbol} for a fraction"),
+                _ => "fewer decimals".to_owned(),
+            };
+            let message = format!("{name}: {whole}.{rest} is ambiguous, because the point may separate thousands");
             return Err(
-                Failure::usage(message).hint(format!("write {whole}{rest}{symbol} for thousands, or fewer decimals"))
+                Failure::usage(message).hint(format!("write {whole}{rest}{symbol} for thousands, or {fraction}"))
             );
         }
         self.amount.resolve(currency).map_err(|problem| Failure::usage(format!("{name}: {problem}")))
     }
+}
+
+/// People write a unit with the usual decimals as they write one with cents. Other decimals were the operator's choice.
+fn has_ambiguous_point(currency: &Currency) -> bool {
+    currency.decimals() < 3 || (currency.decimals() == USUAL_DECIMALS && !is_chain_token(currency.symbol()))
 }
 
 #[cfg(test)]
@@ -44,15 +55,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_point_before_three_digits_is_ambiguous_unless_the_unit_has_so_many_decimals() {
+    fn a_point_before_three_digits_is_ambiguous_in_a_unit_that_people_write_with_cents() {
         let read = |text: &str, decimals| {
             let amount: BookedAmount = text.parse().ok()?;
             Some(amount.resolve("amount", Currency::new("EUR", decimals).as_ref()).ok()?.0)
         };
         for text in ["1.000EUR", " 12.500 eur", "1.000", "1,000EUR", "1.000.000EUR"] {
-            assert_eq!([read(text, 0), read(text, 2)], [None, None], "{text}");
+            assert_eq!([read(text, 0), read(text, 2), read(text, 6)], [None; 3], "{text}");
         }
         let amounts = [read("1.000EUR", 3), read("1.00EUR", 2), read("0.500EUR", 2), read("1000EUR", 2)];
         assert_eq!(amounts, [1_000, 100, 50, 100_000].map(Some));
+        let amounts = [read("12.3450EUR", 6), read("0.125EUR", 6), read("1.000EUR", 4)];
+        assert_eq!(amounts, [12_345_000, 125_000, 10_000].map(Some));
+        let in_tokens = "1.500USDC".parse::<BookedAmount>().unwrap();
+        assert_eq!(in_tokens.resolve("amount", Currency::new("USDC", 6).as_ref()).ok(), Some(Price(1_500_000)));
     }
 }

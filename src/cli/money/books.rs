@@ -226,7 +226,7 @@ fn table(rows: Vec<Value>, columns: &[(&str, &str)], currency: Option<Currency>)
     let text = |row: &Value, field: &str| {
         let amount = row[field].as_str().filter(|_| AMOUNTS.contains(&field)).and_then(|it| it.parse().ok());
         match amount.zip(currency.as_ref()) {
-            Some((amount, currency)) => format!("{} {}", currency.exact(amount), currency.symbol()),
+            Some((amount, currency)) => currency.unrounded(amount),
             None => cell(&row[field]),
         }
     };

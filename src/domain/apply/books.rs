@@ -54,10 +54,13 @@ impl Applier<'_> {
 
     /// An amount in a refusal. The hash covers that text.
     pub(super) fn in_words(&self, amount: Price) -> String {
-        if self.state.follows(Rule::RefusalsInCurrency) {
-            self.state.amount_in_words(amount)
-        } else {
-            amount.to_string()
+        if self.state.follows(Rule::RefusalsWithoutZeros) {
+            return self.state.amount_in_words(amount);
+        }
+        let currency = self.state.currency_of_books().filter(|_| self.state.follows(Rule::RefusalsInCurrency));
+        match (currency, i128::try_from(amount.0)) {
+            (Some(currency), Ok(amount)) => format!("{} {}", currency.exact(amount), currency.symbol()),
+            _ => amount.to_string(),
         }
     }
 

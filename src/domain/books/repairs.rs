@@ -122,7 +122,7 @@ impl State {
     /// An amount of the books for a message. It is not rounded.
     pub fn amount_in_words(&self, amount: crate::Price) -> String {
         match (self.currency_of_books(), i128::try_from(amount.0)) {
-            (Some(currency), Ok(amount)) => format!("{} {}", currency.exact(amount), currency.symbol()),
+            (Some(currency), Ok(amount)) => currency.unrounded(amount),
             _ => amount.to_string(),
         }
     }

@@ -49,7 +49,8 @@ fn too_low(state: &State, id: JobId, bids: &BTreeMap<WorkerId, Price>) -> Option
     };
     let able = state.workers().filter(|worker| worker.verdict != Liveness::Offline && may_win(spec, worker, None));
     let least = able.map(|worker| bids.get(&worker.id).copied().unwrap_or_else(|| declared(worker))).min()?;
-    let detail =
-        format!("the request offers {most}, and the cheapest worker asks {least}{}", coverage::of_bid(state, job));
+    let [offered, asked] = [most, least].map(|amount| state.amount_in_words(amount));
+    let coverage = coverage::of_bid(state, job);
+    let detail = format!("the request offers {offered}, and the cheapest worker asks {asked}{coverage}");
     (least > most).then(|| Problem::new(Code::PriceTooLow, detail))
 }

@@ -9,7 +9,7 @@ use crate::books::statements::Cause;
 use crate::books::{BooksCommand, Month};
 use crate::command::{Rejection, Reply};
 use crate::currency::Currency;
-use crate::feature_level::PEOPLE;
+use crate::feature_level::{PEOPLE, RUNS};
 use crate::fixtures::payee;
 use crate::ledger::{Binding, PrepaidToken};
 use crate::restore::Sinks;
@@ -181,6 +181,20 @@ fn earnings_that_a_restore_has_lost_are_added_once_and_can_be_paid() {
     );
     apply(state, correction(lost, -73, "b")).unwrap();
     assert_eq!(reread(state).books().earned_by(lost).map(|it| (it.earned.0, it.owed().0)), Some((1_900, 0)));
+}
+
+#[test]
+fn a_refusal_has_all_decimals_until_level_8() {
+    let state = &mut world().state;
+    administer(state, BooksCommand::NameUnit { unit: Currency::new("EUR", 6), relabel: false }).unwrap();
+    let lost = Payee::Address(payee(9));
+    apply(state, correction(lost, 2_500_000, "a")).unwrap();
+    for (level, owed) in [(PEOPLE, "2.500000 EUR"), (RUNS, "2.50 EUR")] {
+        apply(state, Command::RaiseLevel { to: level }).unwrap();
+        let why = format!("at most the {owed} that is owed can be subtracted");
+        let refusal = Rejection::Access(AccessError::BooksRefused(why));
+        assert_eq!(apply(state, correction(lost, -3_000_000, "b")), Err(refusal));
+    }
 }
 
 #[test]
