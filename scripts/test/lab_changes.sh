@@ -31,8 +31,8 @@ a_budget_binds_all_tokens() {
     $submit 5 --token-file second >fifth" >/dev/null || return
   within 60 'the fifth job waits for credit' as_person pc-4 'ciro-coordinator --json job explain $(cat fifth) | grep balance_low' &&
     shows server.example 'job list --client cy --state all' '[.jobs[].state] | sort == [range(4) | "completed"] + ["pending"]' &&
-    shows server.example 'balance statement cy' '.spent == "100" and .closing == "0"' &&
-    shows server.example 'payout list' '[.payees[].owed | tonumber] | add == 100' && on_pcs 'sudo ciro-worker resume'
+    shows server.example 'balance statement cy' '.spent == "1000000" and .closing == "0"' &&
+    shows server.example 'payout list' '[.payees[].owed | tonumber] | add == 1000000' && on_pcs 'sudo ciro-worker resume'
 }
 
 on_pcs() {
@@ -106,7 +106,7 @@ a_backup_is_restored_elsewhere() {
     within 60 'the worker names the command' as_person pc-1 'sudo ciro-worker status | grep "ciro-coordinator move"' &&
     on_pcs "$command" && within 60 'all workers are back' has_workers new.example 3 && both_clients_work || return
   as_person pc-1 "ciro-coordinator job result $job" | grep -x kept &&
-    as_person pc-1 'ciro-coordinator --json balance show' | jq -e '.available == "500"' && connects_after_restart pc-3
+    as_person pc-1 'ciro-coordinator --json balance show' | jq -e '.available == "5000000"' && connects_after_restart pc-3
 }
 
 connects_after_restart() {

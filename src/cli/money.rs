@@ -2,6 +2,7 @@
 
 pub(crate) mod amounts;
 pub(crate) mod balance;
+pub(crate) mod batch_warnings;
 pub(crate) mod bill;
 pub(crate) mod bill_by_worker;
 pub(crate) mod booked_amount;
@@ -10,3 +11,4 @@ pub(crate) mod cost;
 pub(crate) mod coverage;
 pub(crate) mod currency;
 mod entry_key;
+mod unit;

@@ -15,7 +15,6 @@ mod script;
 mod sender;
 mod sending;
 pub(crate) mod submission_log;
-pub(crate) mod timeout_risk;
 mod trust;
 pub(crate) mod unfinished;
 mod update;
@@ -389,7 +388,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
             Ok::<_, Failure>(then(update::run(&args.job, (spec, sources), &log, client, remote).await?).await)
         };
         return tokio::select! {
-            outcomes = work => outcome::show_many(&outcomes?, args.wait, &log, remote),
+            outcomes = work => outcome::show_many(&outcomes?, args.wait, &log, client, remote).await,
             () = submission_log::interrupted() => Err(log.interruption()),
         };
     }
@@ -397,7 +396,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     if log.is_single() {
         outcome::show_one(outcomes, args.wait, client, remote).await
     } else {
-        outcome::show_many(&outcomes, args.wait, &log, remote)
+        outcome::show_many(&outcomes, args.wait, &log, client, remote).await
     }
 }
 

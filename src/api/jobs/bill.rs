@@ -1,13 +1,17 @@
-//! The parts of a job's bill besides its total: the share of each worker, its tokens, and time that was paid but not used.
+//! The parts of a job's bill besides its total: the share of each worker, its tokens, its rounding, and time that was paid
+//! but not used.
 
 use ciro_domain::bill::{Basis, Line};
 use ciro_domain::run::Run;
-use ciro_domain::{Job, JobState, Price, State, WorkerId};
+use ciro_domain::{Job, JobSpec, JobState, Price, State, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 /// Clients warn of a job that has paid for at least this many times its run time.
 const WARNING_FACTOR: u64 = 10;
+
+/// From this amount on, rounding is too small a part of a line to be told.
+const ROUNDED_BELOW: Price = Price(100);
 
 /// The amount that a job owes to one worker.
 #[derive(Serialize, ToSchema)]
@@ -103,6 +107,40 @@ pub fn paid_for_ms(state: &State, job: &Job) -> Option<u64> {
     let timeout_ms = job.spec.timeout_ms();
     let is_short = job.outcome.as_ref()?.duration_ms.saturating_mul(WARNING_FACTOR) <= timeout_ms;
     (is_short && bill.lines.iter().any(|line| is_mostly_rent(state, job, line))).then_some(timeout_ms)
+}
+
+/// The part of a small bill that comes from rounding up, in the smallest unit with three decimals.
+pub fn rounding(state: &State, job: &Job) -> Option<f64> {
+    let bill = job.bill()?;
+    let small = bill.lines.iter().filter(|line| line.amount.0 > 0 && line.amount < ROUNDED_BELOW);
+    let sum: f64 = small.map(|line| (line.amount.0 as f64 - unrounded(state, job, line)).max(0.0)).sum();
+    Some((sum * 1_000.0).floor() / 1_000.0).filter(|sum| *sum > 0.0)
+}
+
+/// The amount of a line if neither its bid nor its bill had been rounded.
+fn unrounded(state: &State, job: &Job, line: &Line<'_>) -> f64 {
+    let bid = line.run.award.price;
+    if let Some((prices, used)) = job.token_prices(line.run.attempt).zip(job.tokens_used(line.run)) {
+        let cost = prices.input.0 as f64 * f64::from(used.input) + prices.output.0 as f64 * f64::from(used.output);
+        let surcharge = bid.0 as f64 / prices.cost(job.spec.token_limits()).0.max(1) as f64;
+        return cost / 1e6 * surcharge;
+    }
+    let by_time = line.hourly_part.unwrap_or(bid);
+    let used_part = line.used_ms.map_or(1.0, |ms| ms as f64 / job.spec.timeout_ms().max(1) as f64);
+    let exact_by_time = by_time.0 as f64 - rounding_of_rent(state, job, line, by_time);
+    bid.minus(by_time).0 as f64 + exact_by_time * used_part
+}
+
+/// A bid does not tell how it was rounded, so the worker's declared prices do, if they fit into it.
+fn rounding_of_rent(state: &State, job: &Job, line: &Line<'_>, by_time: Price) -> f64 {
+    let Some(worker) = state.worker(line.run.award.worker) else { return 0.0 };
+    let Some(timeout_secs) = job.spec.timeout_secs.checked_mul(1_000) else { return 0.0 };
+    let rent = worker.capabilities.rent(&job.spec);
+    if rent > by_time {
+        return 0.0;
+    }
+    let thousandths = worker.capabilities.rent(&JobSpec { timeout_secs, ..JobSpec::clone(&job.spec) });
+    rent.0 as f64 - thousandths.0 as f64 / 1_000.0
 }
 
 /// Whether the worker's hourly prices explain at least half of the amount.

@@ -115,6 +115,10 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     paid_for_ms: Option<u64>,
+    /// Only for a small bill that was rounded up: that part of `owed`, such as 0.997.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    rounding: Option<f64>,
     max_price: Option<String>,
     /// Only if the client has set it. 0 means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -330,6 +334,7 @@ impl JobBody {
             shares: ShareBody::all(job),
             earlier_attempts_owed: bill::owed_earlier(job).map(|owed| owed.to_string()),
             paid_for_ms: bill::paid_for_ms(state, job),
+            rounding: bill::rounding(state, job),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
             lease_until: job.runs_in_force().map(|run| run.award.lease_until).min().map(json_format::time),
             runs: RunBody::all(job),

@@ -41,6 +41,14 @@ pub struct ResultBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     paid_for_ms: Option<u64>,
+    /// As in the job, unless it is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    owed: Option<String>,
+    /// As in the job: the part of a small `owed` that comes from rounding up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    rounding: Option<f64>,
     /// Only if a stranger has billed the job by time.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -78,6 +86,8 @@ impl ResultBody {
             worker_id: outcome.worker.to_string(),
             check_state: job.check_state(),
             paid_for_ms: bill::paid_for_ms(state, job),
+            owed: job.total_owed().filter(|owed| owed.0 > 0).map(|owed| owed.to_string()),
+            rounding: bill::rounding(state, job),
             billed_by_stranger: bill::ExposureBody::of(job),
             checkpoint_warnings: super::checkpoints::warnings_on_result(job),
             log_is_empty: job.has_empty_log().then_some(true),

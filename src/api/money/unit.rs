@@ -1,9 +1,9 @@
 //! `/balances/unit`: the currency of a cluster without a chain. It only labels the stored numbers.
 
-use ciro_domain::Rejection;
 use ciro_domain::access::AccessError;
 use ciro_domain::books::{BooksCommand, is_chain_token};
-use ciro_domain::currency::Currency;
+use ciro_domain::currency::{Currency, USUAL_DECIMALS};
+use ciro_domain::{Rejection, State};
 use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -30,12 +30,12 @@ pub fn route() -> Route {
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(example = json!({"symbol": "EUR", "decimals": 2}))]
+#[schema(example = json!({"symbol": "EUR", "decimals": 6}))]
 struct NewUnit {
     /// Null removes the unit.
     #[schema(pattern = "^[A-Za-z]{2}[A-Za-z0-9._-]{0,29}$")]
     symbol: Option<String>,
-    /// Required with a symbol.
+    /// By default 6, but only in a cluster that has no unit and no amounts yet.
     #[schema(value_type = Option<u32>, minimum = 0, maximum = 18)]
     decimals: Option<Int>,
     /// Replaces a unit that is set. No stored amount is converted.
@@ -55,16 +55,32 @@ fn currency(symbol: &str, decimals: Option<Int>) -> Result<Currency, Problem> {
             refused("the symbol is that of a token on a chain, so workers would expect to be paid in it").into()
         );
     }
-    let decimals = decimals.ok_or_else(|| invalid("decimals", "a symbol needs its decimals".to_owned()))?;
-    let decimals = ciro_submission::small(within("decimals", decimals, 0, DECIMALS_MAX)?);
+    let decimals = decimals.map(|decimals| within("decimals", decimals, 0, DECIMALS_MAX)).transpose()?;
+    let decimals = decimals.map_or(USUAL_DECIMALS, ciro_submission::small);
     Ok(Currency::new(symbol, decimals).ok_or_else(|| refused("a symbol begins with two letters, such as EUR"))?)
+}
+
+/// Refuses to guess what stored numbers mean. A repeated request changes nothing, so it passes.
+fn check_usual_decimals(state: &State, unit: &Currency) -> Result<(), Problem> {
+    let why = match state.books().unit() {
+        Some(known) if known == unit => return Ok(()),
+        Some(known) => format!("the unit is {}", known.describe()),
+        None if state.has_amounts() => "the cluster has balances, price limits or bills already".to_owned(),
+        None => return Ok(()),
+    };
+    let hint = "Name them with --decimals. With 2, the stored number 250 means 2.50, and with 0 it means 250.";
+    Err(Problem::from(invalid("decimals", format!("a symbol needs its decimals, because {why}"))).hint(hint))
 }
 
 async fn name(api: Api, request: Request) -> Result<Response, Problem> {
     let NewUnit { symbol, decimals, relabel } = decode::json(&request.body)?;
+    let has_decimals = decimals.is_some();
     let unit = symbol.map(|symbol| currency(&symbol, decimals)).transpose()?;
     let answer = NamedUnit { unit: unit.as_ref().map(CurrencyBody::of) };
     api.client().wait_linearizable(api.limits().read_deadline).await?;
+    if let Some(unit) = unit.as_ref().filter(|_| !has_decimals) {
+        api.client().read(|state| check_usual_decimals(state, unit))?;
+    }
     let decimals = |unit: Option<&Currency>| unit.map(Currency::decimals);
     let (known, unfinished) = api.client().read(|state| (decimals(state.books().unit()), state.unfinished_count()));
     if relabel && unfinished > 0 && known.zip(decimals(unit.as_ref())).is_some_and(|(old, new)| old != new) {

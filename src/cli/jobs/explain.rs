@@ -75,7 +75,7 @@ fn table(title: &str, items: &[Value], columns: &[(&str, &str)]) -> Result<(), F
 
 pub(crate) fn reason(answer: &Value) -> String {
     let detail = sentence(&indented(answer["detail"].as_str().unwrap_or_default()));
-    amounts::in_reason(answer["reason"].as_str().unwrap_or_default(), &detail)
+    amounts::in_reason(answer["reason"].as_str().unwrap_or_default(), &detail, &std::io::stdout())
 }
 
 fn sentences(answer: &Value) -> Vec<String> {

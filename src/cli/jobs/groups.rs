@@ -221,6 +221,7 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
         let batch = Batch::read(client, tag, Fields::Used).await?;
         batch.ensure_current().and_then(|()| batch.ensure_complete())?;
     }
+    crate::money::batch_warnings::warn(&ended, client).await;
     judge(&ended)
 }
 

@@ -72,6 +72,6 @@ fn summary(mut job: Value) -> Value {
     let others = ["name", "error", "submitted_index", "output_stored", "paid_for_ms", "client", "source", "replaced"];
     let of_batches = ["tags", "in_batch", "input", "input_of", "raised_calls", "saved"];
     let fields = COLUMNS.iter().map(|(_, field)| *field).chain(others).chain(of_batches);
-    let fields: BTreeSet<&str> = fields.chain(bill::FIELDS).chain(crate::submit::timeout_risk::FIELDS).collect();
+    let fields: BTreeSet<&str> = fields.chain(bill::FIELDS).chain(crate::money::batch_warnings::FIELDS).collect();
     fields.into_iter().map(|field| (field, job[field].take())).collect()
 }

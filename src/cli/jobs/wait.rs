@@ -2,15 +2,18 @@
 
 use std::convert::Infallible;
 use std::sync::Once;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_domain::plural::counted_as;
 use futures::{StreamExt, stream};
+use indicatif::ProgressBar;
 use serde_json::Value;
 
 use crate::connection::client::{Call, Client, job_path};
 use crate::error::{Failure, Kind, printable};
+use crate::money::{amounts, currency};
 use crate::terminal::output;
 use crate::terminal::output::say;
 use crate::terminal::terminal_text::indented;
@@ -93,11 +96,30 @@ pub(crate) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infal
             && !STATES.contains(&reason)
             && said != detail
         {
-            let shown = crate::money::amounts::in_reason(reason, detail);
+            currency::use_for_display(client).await;
+            let shown = amounts::in_reason(reason, detail, &std::io::stderr());
             say(&format!("job {id} waits: {}", printable(&shown)));
             detail.clone_into(&mut said);
         }
     }
+}
+
+/// Prints once that the first unfinished job of a batch lacks money. Other waits are usual in a batch. Never returns.
+async fn say_if_money_lacks(client: &Client, ids: &[String], ended: &AtomicUsize, bar: &ProgressBar) -> Infallible {
+    let mut pause = EXPLAIN_FIRST;
+    loop {
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(EXPLAIN_PAUSE_MAX);
+        let Some(id) = ids.get(ended.load(Ordering::Relaxed)) else { break };
+        if let Ok(answer) = client.call(&Call::get(format!("{}/explain", job_path(id)))).await
+            && let Some(reason @ ("balance_low" | "price_too_low")) = answer.body["reason"].as_str()
+        {
+            let shown = amounts::in_reason(reason, &output::cell(&answer.body["detail"]), &std::io::stderr());
+            bar.suspend(|| say(&format!("job {id} waits: {shown}")));
+            break;
+        }
+    }
+    std::future::pending().await
 }
 
 pub(crate) fn is_final(job: &Value) -> bool {
@@ -140,7 +162,6 @@ fn warn_of_raised_calls(jobs: &[Value]) {
 pub(crate) fn judge(jobs: &[Value]) -> Result<(), Failure> {
     warn_of_unstored(jobs);
     warn_of_unused_time(jobs);
-    crate::submit::timeout_risk::warning(jobs).inspect(|warning| say(warning));
     jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&output::cell(&job["id"]), job));
     warn_of_raised_calls(jobs);
     let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
@@ -181,7 +202,14 @@ pub(crate) async fn wait_for(
     limit: Limit,
 ) -> Vec<Result<Value, Failure>> {
     let bar = output::progress(jobs.len() as u64, "waiting");
-    let first = (jobs.len() == 1).then(|| jobs.first().map(|(id, _)| id.clone())).flatten();
+    let ids: Vec<String> = jobs.iter().map(|(id, _)| id.clone()).collect();
+    let ended_in_order = AtomicUsize::new(0);
+    let explain = async {
+        match ids.as_slice() {
+            [only] => say_why_it_waits(client, Some(only)).await,
+            _ => say_if_money_lacks(client, &ids, &ended_in_order, &bar).await,
+        }
+    };
     let waits = stream::iter(jobs).map(|(id, seen)| {
         let bar = bar.clone();
         async move {
@@ -190,9 +218,12 @@ pub(crate) async fn wait_for(
             ended
         }
     });
+    let waits = waits.buffered(AT_ONCE).inspect(|_| {
+        ended_in_order.fetch_add(1, Ordering::Relaxed);
+    });
     let ended = tokio::select! {
-        ended = waits.buffered(AT_ONCE).collect() => ended,
-        never = say_why_it_waits(client, first.as_deref()) => match never {},
+        ended = waits.collect() => ended,
+        never = explain => match never {},
     };
     bar.finish_and_clear();
     ended

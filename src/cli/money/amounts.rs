@@ -50,20 +50,45 @@ pub(crate) fn show(amount: Price, stream: &impl IsTerminal) -> String {
 
 /// A text for standard output in which every word that is a whole number is an amount.
 pub(crate) fn in_text(text: &str) -> String {
-    let word = |word: &str| {
+    with_amounts(text, |amount| show(amount, &std::io::stdout()))
+}
+
+/// A number before the word "times" is a factor.
+fn with_amounts(text: &str, show: impl Fn(Price) -> String) -> String {
+    let mut words = text.split_inclusive(' ').peekable();
+    let mut shown = String::new();
+    while let Some(word) = words.next() {
         let (digits, rest) = word.split_at(word.trim_end_matches([' ', ',', ';', '.']).len());
-        digits.parse().map_or_else(|_| word.to_owned(), |amount| show(amount, &std::io::stdout()) + rest)
-    };
-    text.split_inclusive(' ').map(word).collect()
+        match digits.parse() {
+            Ok(amount) if words.peek() != Some(&"times ") => shown.extend([&show(amount), rest]),
+            _ => shown.push_str(word),
+        }
+    }
+    shown
 }
 
 /// The text of the reason for which a job waits. Only some reasons have no other numbers than amounts.
-pub(crate) fn in_reason(reason: &str, text: &str) -> String {
-    if ["price_too_low", "balance_low"].contains(&reason) { in_text(text) } else { text.to_owned() }
+pub(crate) fn in_reason(reason: &str, text: &str, stream: &impl IsTerminal) -> String {
+    if !["price_too_low", "balance_low", "awaits_cheaper_worker"].contains(&reason) {
+        return text.to_owned();
+    }
+    with_amounts(text, |amount| show(amount, stream))
 }
 
 /// The value at a dotted path for standard output, if it is an amount.
 pub(crate) fn of_field(path: &str, value: &Value) -> Option<String> {
     CURRENCY.get().and(path.rsplit('.').next()).filter(|name| FIELDS.contains(name))?;
     Some(show(value.as_str()?.parse().ok()?, &std::io::stdout()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_factor_and_a_time_are_not_taken_for_amounts() {
+        let text = "to cost 20, until 2027-01-04T09:00:00Z; a free one would cost 300, which is over 10 times as much";
+        let shown = with_amounts(text, |amount| format!("<{amount}>"));
+        assert_eq!(shown, text.replace(" 20,", " <20>,").replace("300", "<300>"));
+    }
 }

@@ -1,9 +1,9 @@
 //! `balance …`: what clients have for their prepaid jobs.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::booked_amount::BookedAmount;
-use super::{books, currency};
+use super::{books, currency, unit};
 use crate::Remote;
 use crate::cluster::members::rows;
 use crate::connection::client::{Call, Client, fresh};
@@ -46,16 +46,7 @@ pub enum Command {
         client: String,
     },
     /// Name the currency of a cluster without a chain, so that amounts such as 2.50EUR work everywhere
-    Unit {
-        /// Such as EUR; none removes the unit
-        symbol: String,
-        /// The stored number 1 is 10^-DECIMALS of the currency. Choose more than 2 if a job can cost less than a cent
-        #[arg(long, value_name = "NUMBER")]
-        decimals: Option<u32>,
-        /// Replace a unit that is set. No balance, price or statement is converted
-        #[arg(long)]
-        relabel: bool,
-    },
+    Unit(unit::Args),
     /// Put money into the cluster's vault. Without --keystore, print the calls for a wallet
     Deposit(Box<Deposit>),
     /// Get the rest of a deposit back: once to give notice, and again after the notice period
@@ -103,17 +94,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Unbind { client } => {
             show(&nodes, &Call::post("/balances/unbind").body(json!({ "client": client })).idempotent(), remote).await
         }
-        Command::Unit { symbol, decimals, relabel } => {
-            let body =
-                json!({"symbol": (symbol != "none").then_some(symbol), "decimals": decimals, "relabel": relabel});
-            name_unit(body, &nodes, remote).await?;
-            if relabel {
-                output::say(
-                    "warning: if the decimals have changed, restart the workers of version 0.5.0, which may still bid with the old ones",
-                );
-            }
-            Ok(())
-        }
+        Command::Unit(args) => unit::run(args, &nodes, remote).await,
     }
 }
 
@@ -146,15 +127,6 @@ async fn bind(client: &str, max_price: Option<BookedAmount>, nodes: &Client, rem
         );
     }
     Ok(())
-}
-
-async fn name_unit(body: Value, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
-    let answer = nodes.call(&Call::post("/balances/unit").body(body).idempotent()).await?.body;
-    match currency::of(&answer["unit"]) {
-        _ if remote.json => output::json(&answer),
-        Some(unit) => output::line(&format!("the plain amount 1 now means {} {}", unit.exact(1), unit.symbol())),
-        None => output::line("the cluster has no unit"),
-    }
 }
 
 async fn show(nodes: &Client, call: &Call, remote: &Remote) -> Result<(), Failure> {

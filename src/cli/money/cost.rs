@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::bill::{self, Bill};
-use super::bill_by_worker;
 use super::coverage::{Coverage, warn_of_removed_jobs};
+use super::{batch_warnings, bill_by_worker};
 use crate::Remote;
 use crate::connection::client::{Client, fresh, job_path};
 use crate::error::Failure;
@@ -30,6 +30,7 @@ pub async fn run(client: &Client, selection: &Selection, by_worker: bool, remote
         checks.extend(bill::checks_of(&jobs, client, *list).await?);
     }
     let all = bill::distinct(&jobs, &checks);
+    batch_warnings::warn_of_rounding(&all, client).await;
     let bill = Bill::sum(&all);
     let mut shown = json!(bill);
     if let Some(time) = missing_before {

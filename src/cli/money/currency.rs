@@ -19,10 +19,15 @@ const AMOUNTS: [(&str, &str); 3] = [("max_price", ""), ("price_escalation", "/st
 /// Lets the output of this command show amounts in tokens, if somebody reads it on a terminal.
 pub(crate) async fn use_for_display(client: &Client) {
     if (std::io::stdout().is_terminal() || std::io::stderr().is_terminal())
-        && let Ok(Ok(Some(currency))) = tokio::time::timeout(DISPLAY_WAIT, fetch(client)).await
+        && let Some(currency) = fetch_briefly(client).await
     {
         amounts::set_currency(currency);
     }
+}
+
+/// The currency of prices, for a text that is also of use without it.
+pub(crate) async fn fetch_briefly(client: &Client) -> Option<Currency> {
+    tokio::time::timeout(DISPLAY_WAIT, fetch(client)).await.ok()?.ok()?
 }
 
 /// Converts the amounts of a submission that name a token. The node judges whole numbers.

@@ -144,10 +144,11 @@ fn shown(bytes: &[u8]) -> Option<&str> {
     text.chars().all(|c| !crate::terminal::terminal_text::is_unsafe(c) || matches!(c, '\n' | '\t')).then_some(text)
 }
 
-pub(crate) fn show_many(
+pub(crate) async fn show_many(
     outcomes: &[Outcome],
     waited: bool,
     log: &SubmissionLog,
+    client: &Client,
     remote: &Remote,
 ) -> Result<(), Failure> {
     let mut rows: Vec<Value> = outcomes.iter().map(Outcome::row).collect();
@@ -169,7 +170,11 @@ pub(crate) fn show_many(
         return Err(Failure { message, hint, ..(*first).clone() });
     }
     let jobs: Vec<Value> = outcomes.iter().filter_map(|outcome| outcome.job.clone()).collect();
-    if waited { wait::judge(&jobs) } else { Ok(()) }
+    if !waited {
+        return Ok(());
+    }
+    crate::money::batch_warnings::warn(&jobs, client).await;
+    wait::judge(&jobs)
 }
 
 /// Without a wait, the table has only columns that can differ: errors, and the keys of jobs that may have been
