@@ -123,6 +123,43 @@ async fn the_first_job_after_a_change_of_the_unit_is_billed_with_the_new_decimal
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_unit_gets_six_decimals_only_while_no_stored_number_could_change_its_meaning() {
+    let mut cluster = Cluster::start_with(1, 0, &[WITH_TOKENS]).await;
+    cluster.log_in().await;
+    cluster.expect("balance unit EUR", 0, "1 now means 0.000001 EUR");
+    cluster.expect("balance unit EUR", 0, "1 now means 0.000001 EUR");
+    cluster.expect("balance unit USD --relabel", 4, "the unit is EUR with 6 decimals");
+    cluster.expect("invite ben --credit 1.000EUR --max-price 0.25EUR", 2, "1000EUR for thousands, or 1.0000EUR");
+    cluster.expect("invite ben --credit 2.50EUR --max-price 0.25EUR", 0, "");
+    assert_eq!(cluster.read("/balance?client=ben").await["available"], "2500000");
+
+    cluster.expect("balance unit EUR --decimals 2 --relabel", 0, "ben, available: 2.50 EUR becomes 25000.00 EUR");
+    cluster.expect("balance unit EUR", 4, "the unit is EUR with 2 decimals");
+    cluster.expect("balance unit none --relabel", 0, "ben, --max-price: 2500.00 EUR becomes 250000");
+    cluster.expect("balance unit EUR", 4, "has balances, price limits or bills");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_update_gives_a_new_limit_to_the_jobs_that_wait_and_leaves_those_that_run() {
+    let (cluster, _) = Cluster::in_euros(400, "sleep 600").await;
+    let token = cluster.create_token(0, "ben", "submit");
+    let input = cluster.file("input", b"x");
+    let update_with_limit = |limit: &str| {
+        cluster.expect(&format!("balance bind ben --max-price {limit}"), 0, "");
+        let mut update = cluster.remote(0, &["job", "submit", "--type=work", "--tag=of-ben", "--update", &input]);
+        update.env("CIRO_TOKEN", &token);
+        said(update, 0)
+    };
+    cluster.expect("balance credit ben 10EUR", 0, "");
+    assert!(update_with_limit("0.25EUR").contains("1 of 1 input will run: 1 new"));
+    assert!(update_with_limit("0.25EUR").contains("0 of 1 input will run"));
+    assert!(update_with_limit("50EUR").contains("1 of 1 input will run: 0 new, 1 changed"));
+    assert_eq!(cluster.until_jobs("running", 1).await[0]["max_price"], "5000");
+    assert!(update_with_limit("60EUR").contains("0 of 1 input will run"));
+    cluster.expect("job cancel-all --client ben", 0, "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_restore_each_lost_month_says_so_and_lost_earnings_can_be_paid() {
     let (mut cluster, worker) = Cluster::in_euros(25, "cat").await;
     cluster.expect("invite ben --credit 1EUR --max-price 0.25EUR", 0, "");

@@ -4,7 +4,7 @@
 use ciro_domain::access::Right;
 use ciro_domain::feature_level::OFFERS;
 use ciro_domain::files::URI;
-use ciro_domain::{Command, Job, JobId, JobState};
+use ciro_domain::{Command, Job, JobId, JobSpec, JobState};
 use ciro_submission::{Submission, ValidSubmission};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -41,7 +41,8 @@ pub(super) fn routes(limits: &Limits) -> [Route; 2] {
 #[derive(Serialize, ToSchema)]
 #[schema(as = JobComparison)]
 struct Compared {
-    /// Whether input and options are equal. The name, the deadline and the values of secrets do not count.
+    /// Whether input and options are equal. The name, the deadline and the values of secrets do not count. For a job
+    /// that waits, the default of `max_price` counts too.
     same: bool,
     /// Whether the job has completed, and differs at most in time limits, prices, priority, retries and tags.
     same_output: bool,
@@ -72,7 +73,14 @@ async fn compare(api: Api, request: Request) -> Result<Response, Problem> {
     let job = read_job(&api, id, |_, job| job.clone()).await?;
     let is_whole = job.state == JobState::Completed && job.spec.lacking_parents().all(|id| has_no_output(&api, id));
     let same_output = is_whole && checked.spec.gives_same_output(&job.spec);
-    respond::json(&Compared { same: is_same(checked, &job), same_output })
+    let same = !waits_with_other_limit(&job, &checked.spec) && is_same(checked, &job);
+    respond::json(&Compared { same, same_output })
+}
+
+/// A fingerprint lacks the `max_price` that comes from a token, a balance or the configuration. A job that has a worker
+/// is not given up because an administrator has changed that default.
+fn waits_with_other_limit(job: &Job, spec: &JobSpec) -> bool {
+    job.state == JobState::Pending && job.spec.max_price != spec.max_price
 }
 
 /// A failed parent may have been retried since its child has run.
