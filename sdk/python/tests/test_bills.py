@@ -1,13 +1,17 @@
 """What both clients show of a bill, with workers that charge 1 for a millisecond and 50 for a job."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from conftest import running
+from conftest import running, until
 
 from ciro import ApiError, Client
+from ciro._amounts import Currency
 
 BID = 3_600_050
+# A run of 0 ms would be free.
+SHORT = "sleep 0.01"
 WARNING = "has paid for its whole timeout"
 
 
@@ -126,3 +130,65 @@ def test_a_flat_price_gets_no_warning(tmp_path, monkeypatch, caplog):
         job = ciro.submit("cat", "a")
         job.result()
         assert job.info()["owed"] == "50" and WARNING not in caplog.text
+
+
+def test_amounts_look_as_on_the_command_line():
+    texts = map(Currency("EUR", 6).text, [0, 1, 1_250, 2_500_000, 19_999_970, 100_000_000])
+    assert list(texts) == ["0.00 EUR", "0.000001 EUR", "0.00125 EUR", "2.50 EUR", "19.99997 EUR", "100.00 EUR"]
+    texts = map(Currency("STRK", 18).text, [0, 138 * 10**15, 555_555_555_555_555, 100 * 10**18])
+    assert list(texts) == ["0 STRK", "0.138 STRK", "0.000555556 STRK", "100 STRK"]
+    assert [Currency("KWD", 3).text(2_500), Currency("JPY", 0).text(250)] == ["2.500 KWD", "250 JPY"]
+
+
+class TestALabThatCountsInCents:
+    """Its worker is a stranger that asks 0.10 EUR for an hour."""
+
+    @pytest.fixture(scope="class")
+    @classmethod
+    def devnet(cls, tmp_path_factory):
+        prices = {"CIRO_WORKER__PRICE__PER_CPU_HOUR": "10", "CIRO_WORKER__PRICE__CHARGE_TIME_USED": "true"}
+        with running(tmp_path_factory.mktemp("devnet"), 1, **prices) as devnet:
+            devnet.administer("balance", "unit", "EUR", "--decimals", "2")
+            (worker,) = json.loads(devnet.administer("--json", "worker", "list"))["workers"]
+            devnet.administer("worker", "distrust", worker["id"])
+            yield devnet
+
+    def test_short_jobs_are_told_of_their_rounding_once_and_not_of_a_trivial_risk(self, ciro, cli, caplog):
+        jobs = ciro.map("sh", [SHORT] * 3, tags=["cents"])
+        assert len([*jobs.results(), *jobs.results()]) == 6
+        said = [cli("job", command, "--tag", "cents").stderr for command in ("wait", "cost")]
+        for text in [caplog.text, *said]:
+            assert text.count("rounded up to the next 0.01 EUR") == 1 and "% of the 0.03 EUR" in text
+            assert "each can cost" not in text
+
+    def test_the_rounding_of_a_short_timeouts_bid_counts_too(self, ciro):
+        job = ciro.submit("sh", "sleep 0.2", timeout_secs=30)
+        job.result()
+        info = job.info()
+        assert info["rounding"] == pytest.approx(1 - 10 * info["used_ms"] / 3_600_000, abs=0.002)
+
+    def test_a_risk_is_told_in_euros(self, ciro, caplog):
+        list(ciro.map("sh", [SHORT] * 3, timeout_secs=86400).results())
+        assert "each can cost up to 2.40 EUR" in caplog.text
+
+    def test_every_wait_for_money_is_explained_once_in_euros(self, devnet, caplog, monkeypatch):
+        monkeypatch.setattr("ciro._wait_reasons._EXPLAIN_SECS", 0.1)
+        token = devnet.administer("token", "create", "--name", "cy", "--can", "submit")
+        devnet.administer("balance", "bind", "cy", "--max-price", "1EUR")
+        told = "needs 0.10 EUR of the balance, which has 0.02 EUR available"
+        with Client(devnet.urls(), token=token) as ciro, ThreadPoolExecutor() as pool:
+            waits = [
+                lambda: ciro.run("sh", SHORT),
+                lambda: list(ciro.map("sh", [SHORT] * 2).results()),
+                lambda: ciro.map("sh", [SHORT] * 2).wait(),
+            ]
+            for count, wait in enumerate(waits, 1):
+                devnet.administer("balance", "set", "cy", "0.02EUR")
+                waiting = pool.submit(wait)
+                try:
+                    until(lambda count=count: caplog.text.count(told) >= count)
+                finally:
+                    devnet.administer("balance", "set", "cy", "1EUR")
+                waiting.result()
+            assert caplog.text.count(told) == 3
+            assert str(ciro.balance()) == "cy has 0.98 EUR available and 0.00 EUR reserved, and has spent 0.05 EUR"

@@ -21,6 +21,7 @@ READ = {
     "BatchItem": ["index", "status", "job", "id", "state", "problem"],
     "Checkpoint": ["sha256", "size"],
     "Currency": ["symbol", "decimals"],
+    "Explanation": ["state", "reason", "detail"],
     "FileList": ["max_file_bytes"],
     "Job": [
         "id",
@@ -47,6 +48,8 @@ READ = {
         "duration_ms",
         "signature",
         "paid_for_ms",
+        "owed",
+        "rounding",
         "billed_by_stranger",
         "log_is_empty",
     ],

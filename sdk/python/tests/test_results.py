@@ -210,7 +210,7 @@ def test_each_mistake_names_its_fix(ciro, caplog):
 
 
 def test_a_new_reason_for_waiting_is_told(ciro, caplog, monkeypatch):
-    monkeypatch.setattr("ciro._functions.calls._EXPLAIN_SECS", 0.1)
+    monkeypatch.setattr("ciro._wait_reasons._EXPLAIN_SECS", 0.1)
     parent = ciro.submit("sleep", "2")
     call = ciro.function(after=parent, resources={"gpus": 7})(abs).submit(1)
     while caplog.text.count("waits") < 2:

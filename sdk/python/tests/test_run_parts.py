@@ -14,9 +14,10 @@ import pytest
 from run_user import read, write
 
 from ciro import CiroError
+from ciro._amounts import Currency
 from ciro._functions.job_options import COMMAND
 from ciro._runs import command_line, digests, fetch, parcel, placement, selection
-from ciro._runs.money import Currency, Funds
+from ciro._runs.money import Funds
 from ciro._runs.screen import Filter, plain
 
 SEED = int(os.environ.get("CIRO_TEST_SEED") or random.randrange(2**32))
@@ -312,7 +313,7 @@ def test_the_default_timeout_is_one_that_a_worker_bids_for(fields, funds, minute
     assert found.seconds == minutes * 60
 
 
-def test_an_amount_is_never_shown_too_low():
-    texts = [Currency("EUR", 6).text(amount) for amount in (0, 1, 1234, 100_000, 12_345_678)]
+def test_an_estimate_is_never_shown_too_low():
+    texts = [Currency("EUR", 6).estimate(amount) for amount in (0, 1, 1234, 100_000, 12_345_678)]
     assert texts == ["0.00 EUR", "0.000001 EUR", "0.00124 EUR", "0.10 EUR", "12.35 EUR"]
     assert [Currency("", 0).text(1200), Currency("GPUh", 0).text(10)] == ["1200", "10 GPUh"]

@@ -19,6 +19,7 @@ from ._awaited import Answer
 from ._errors import CiroError, Unreachable
 from ._tasks import in_order
 from ._transport import BROKEN, Retries, Transport
+from ._wait_reasons import WaitReasons
 
 # The state of a map's job that retention has removed. No node reports it.
 REMOVED = "removed"
@@ -54,6 +55,7 @@ def _fail(end: "asyncio.Future[End]", error: BaseException) -> None:
 class Ends:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
+        self.reasons = WaitReasons(transport)
         self._awaited: dict[str, _Wait] = {}
         # Ends of jobs that a submission or a read under way may still name.
         self._early: dict[str, End] = {}

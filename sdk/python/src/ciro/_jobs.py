@@ -12,6 +12,7 @@ from typing import Any, Literal, NoReturn, TypeVar, overload
 
 from . import _logs
 from ._awaited import Answer
+from ._batch_warnings import BatchWarnings
 from ._ends import FINAL, REMOVED, End, Ends
 from ._errors import ApiError, CiroError, JobFailed
 from ._interrupts import Notice, cancel_by_key, each_async, waiting
@@ -20,7 +21,6 @@ from ._progress import tqdm
 from ._results import AsyncResult, Download, warn_of_unused_time
 from ._submission import JobId, with_checkpoint
 from ._tasks import in_order
-from ._timeout_risk import TimeoutRisk
 from ._transport import Transport, log
 
 # However short the timeout, a node gets this long to tell whether the job has ended.
@@ -153,7 +153,8 @@ class AsyncJob(JobId):
         except asyncio.TimeoutError:
             raise late from None
         if not end.done():
-            await asyncio.wait([end], timeout=None if timeout is None else timeout - (time.monotonic() - begun))
+            with self._ends.reasons.watching([self], self._notice()):
+                await asyncio.wait([end], timeout=None if timeout is None else timeout - (time.monotonic() - begun))
         if not end.done():
             raise late
         return end.result()
@@ -284,7 +285,7 @@ class AsyncJobs(JobList[AsyncJob]):
             found = f"for it in {ids!r}]"
             self._use(Notice(ids, key, f"[client.job(it).result() {found}", f"[client.job(it).cancel() {found}"))
         self._label, self._progress = label, progress
-        self._risk = TimeoutRisk()
+        self._warnings = BatchWarnings()
 
     def _use(self, notice: Notice) -> None:
         self._known_notice = notice
@@ -332,22 +333,22 @@ class AsyncJobs(JobList[AsyncJob]):
                 if ready := await _first_results(following):
                     done += len(ready)
                     bar.update(len(ready))
-                    self._note(ready, done)
+                    await self._note(ready, done)
                     yield ready
                     continue
                 async with contextlib.aclosing(in_order(map(result_of, following))) as results:
                     async for result in results:
                         done += 1
                         bar.update()
-                        self._note([result], done)
+                        await self._note([result], done)
                         yield [result]
 
-    def _note(self, results: Sequence[AsyncResult | JobFailed], done: int) -> None:
+    async def _note(self, results: Sequence[AsyncResult | JobFailed], done: int) -> None:
         """`done` counts these results too. The caller may never ask for a result after the last one."""
         for result in results:
-            self._risk.note(result)
+            self._warnings.note(result)
         if done == len(self._jobs):
-            self._risk.warn(done)
+            await self._warnings.warn(done, self._jobs[0]._transport)
 
     def as_completed(self) -> AsyncGenerator[AsyncJob, None]:
         """The jobs as they end, however they end."""
@@ -359,13 +360,19 @@ class AsyncJobs(JobList[AsyncJob]):
         async def watch(job: AsyncJob) -> None:
             (await job._expect_end()).add_done_callback(lambda end: ended.put_nowait((job, end)))
 
+        async def next_end() -> tuple[AsyncJob, "asyncio.Future[End]"]:
+            if not ended.empty():
+                return ended.get_nowait()
+            with self._jobs[0]._ends.reasons.watching(self._jobs, self._notice()):
+                return await ended.get()
+
         if self._incomplete:
             log.warning("%s", self._incomplete)
         with self._bar() as bar:
             async for _ in in_order(map(watch, self._jobs)):
                 pass
             for _job in self._jobs:
-                job, end = await ended.get()
+                job, end = await next_end()
                 end.result()
                 bar.update()
                 yield job

@@ -3,10 +3,10 @@
 import argparse
 import sys
 
+from .._amounts import currency_of
 from .._errors import ApiError, CiroError
 from .._runs import ending
 from .._runs.follow import has_command_ended
-from .._runs.money import currency_of
 from .._runs.run import Run, read
 from .._runs.screen import plain, say
 from .._transport import Transport

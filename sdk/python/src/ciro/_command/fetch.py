@@ -2,9 +2,9 @@
 
 import argparse
 
+from .._amounts import currency_of
 from .._runs import ending, fetch
 from .._runs.follow import with_last_save
-from .._runs.money import currency_of
 from .._runs.on_worker._ciro_run.plan import FAILED
 from .common import add_name, chosen_run, connected, directory_of
 

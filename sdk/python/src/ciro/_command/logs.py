@@ -3,10 +3,10 @@
 import argparse
 import functools
 
+from .._amounts import currency_of
 from .._errors import ApiError, CiroError
 from .._runs import ending
 from .._runs.follow import Follower, Log, log_part
-from .._runs.money import currency_of
 from .._runs.on_worker._ciro_run.plan import LOG
 from .._runs.run import Run
 from .._runs.screen import say

@@ -4,8 +4,8 @@ import argparse
 import contextlib
 import time
 
+from .._amounts import Currency, currency_of
 from .._runs import ending, fetch
-from .._runs.money import Currency, currency_of
 from .._runs.run import Run, own_runs, time_of
 from .._runs.screen import duration_text, plain, say
 from .._transport import Transport
@@ -88,7 +88,7 @@ def _cost(run: Run, currency: Currency) -> str:
         return currency.text(int(run.job["owed"] or 0))
     share = min((run.seconds() or 0) / run.job["timeout_secs"], 1)
     amount = int(run.job.get("earlier_attempts_owed") or 0) + int(run.job["price"] or 0) * share
-    return f"~{currency.text(amount)}" if amount else currency.text(0)
+    return f"~{currency.estimate(amount)}" if amount else currency.text(0)
 
 
 def _print_table(rows: list[list[str]]) -> None:

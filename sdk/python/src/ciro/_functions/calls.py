@@ -35,8 +35,6 @@ _FOLLOWED = 16
 _PRINTS_SECS = 10
 # The prints of a shorter job are read only after its end, in one request.
 _FOLLOW_AFTER_SECS = 0.2
-# So often, a few of the jobs are asked why they wait.
-_EXPLAIN_SECS = 10
 
 
 class Group(NamedTuple):
@@ -127,7 +125,7 @@ class AsyncCalls(Generic[R]):
     ) -> None:
         """`per_job` counts each job's calls."""
         self._repeater = repeater
-        self.jobs, self.key, self._origin, self._reasons = jobs, key, origin, set[str]()
+        self.jobs, self.key, self._origin = jobs, key, origin
         self._parameters, self._per_job, self._options = parameters, per_job, options
         self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
         jobs._use(dataclasses.replace(notice_for(key or jobs, options), ids=[job.id for job in jobs]))
@@ -285,18 +283,17 @@ class AsyncCalls(Generic[R]):
         # The prints of a checked or compared job are hidden until it has ended.
         is_live = self._options.get("prints", True) and not is_compared(self._options)
         followers = {job.id: asyncio.create_task(self._follow(job)) for job in self.jobs if is_live}
-        tasks = [*followers.values(), asyncio.create_task(self._explain_wait())]
         try:
             async with contextlib.aclosing(self._ends(ordered, followers)) as ends:
                 done = 0
                 async for job, result in ends:
-                    self.jobs._note([result], done := done + 1)
+                    await self.jobs._note([result], done := done + 1)
                     place, origin = places[job.id], await self._origin_for(writes)
                     yield await self._read(job, firsts[place], self._per_job[place], result, origin)
         finally:
-            for task in tasks:
+            for task in followers.values():
                 task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await asyncio.gather(*followers.values(), return_exceptions=True)
 
     async def _ends(
         self, ordered: bool, followers: "dict[str, asyncio.Task[None]]"
@@ -350,20 +347,6 @@ class AsyncCalls(Generic[R]):
                         printed, prefix, _ = line.partition(failure_log.PREFIX)
                         if printed or not prefix:
                             _show(printable(printed))
-
-    async def _explain_wait(self) -> None:
-        """Tells each reason once. It asks the first and the last unfinished job, and the others in turn."""
-        for turn in itertools.count():
-            await asyncio.sleep(_EXPLAIN_SECS)
-            left = [job for job in self.jobs if not job._has_ended()]
-            for job in dict.fromkeys([left[0], left[-1], left[turn % len(left)]] if left else []):
-                with contextlib.suppress(CiroError):
-                    self._tell(job, await job.explain())
-
-    def _tell(self, job: AsyncJob, explanation: dict[str, Any]) -> None:
-        if explanation["state"] == "pending" and explanation["reason"] not in self._reasons:
-            self._reasons.add(explanation["reason"])
-            log.warning("job %s waits: %s", job.id, printable(explanation["detail"]))
 
     async def _origin_for(self, writes: bool) -> Origin | None:
         """It asks again for each job, because a repeat may begin while the results are read."""

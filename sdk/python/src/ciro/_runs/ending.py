@@ -6,12 +6,12 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from .._amounts import Currency
 from .._errors import CiroError
 from .._functions.packages import installed
 from .._transport import Transport
 from . import fetch
 from .fetch import Fetched
-from .money import Currency
 from .on_worker._ciro_run.names import some
 from .on_worker._ciro_run.plan import FAILED, INTERRUPTED, LOG
 from .run import Run, time_of

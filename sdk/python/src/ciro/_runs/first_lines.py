@@ -81,7 +81,7 @@ def _price_text(place: Placement, seconds: int, funds: Funds) -> str:
     if not max(bids):
         return "it is free at today's prices"
     prices = sorted(map(place.hourly_price, offers or place.offers))
-    hourly = " to ".join(dict.fromkeys(map(funds.text, [prices[0], prices[-1]])))
+    hourly = " to ".join(dict.fromkeys(map(funds.currency.estimate, [prices[0], prices[-1]])))
     if funds.max_price is not None and funds.max_price <= max(bids):
         return f"{hourly} an hour, and at most {funds.text(funds.max_price)}"
-    return f"{hourly} an hour, and at today's prices at most {funds.text(max(bids))}"
+    return f"{hourly} an hour, and at today's prices at most {funds.currency.estimate(max(bids))}"

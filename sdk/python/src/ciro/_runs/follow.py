@@ -13,6 +13,7 @@ from typing import Any, TextIO, TypeVar
 
 from .._errors import ApiError, CiroError, Unreachable
 from .._transport import Transport
+from .._wait_reasons import detail_of
 from .run import Run, read
 from .screen import Output, is_same_place, say, size_text
 
@@ -109,7 +110,7 @@ class Follower:
             if self.run.state == "pending":
                 found = await self._transport.call("GET", f"/jobs/{self.run.id}/explain", patience=0)
                 if found["state"] == "pending":
-                    reason = _REASONS.get(found["reason"], "{}").format(found["detail"])
+                    reason = _REASONS.get(found["reason"], "{}").format(await detail_of(found, self._transport))
                     self._tell_once(f"{self.run.attempt} {found['reason']}", f"{self.run.name} waits: {reason}")
             elif "container" in self.run.job and "pull" not in self._told:
                 status = await self._transport.call("GET", f"/jobs/{self.run.id}/status", patience=0)

@@ -1,32 +1,10 @@
-"""What a client may spend on a run, and amounts as people read them."""
+"""What a client may spend on a run."""
 
-import math
-from decimal import Decimal
 from typing import NamedTuple
 
-from .._amounts import resolve_amount
+from .._amounts import Currency, currency_of, resolve_amount
 from .._errors import CiroError
 from .._transport import Transport
-
-
-class Currency(NamedTuple):
-    # Empty if the cluster has none.
-    symbol: str
-    decimals: int
-
-    def text(self, amount: float) -> str:
-        """Rounds up to three digits, but keeps the whole part and the cents."""
-        units = math.ceil(amount)
-        step = 10 ** max(0, min(len(str(units)) - 3, self.decimals - 2))
-        whole, _, fraction = f"{Decimal(-(-units // step) * step).scaleb(-self.decimals):f}".partition(".")
-        fraction = fraction.rstrip("0").ljust(min(2, self.decimals), "0")
-        return f"{whole}.{fraction}".rstrip(".") + f" {self.symbol}".rstrip()
-
-
-async def currency_of(transport: Transport) -> Currency:
-    status = await transport.call("GET", "/status")
-    currency = status.get("currency") or status.get("unit")
-    return Currency(currency["symbol"], currency["decimals"]) if currency else Currency("", 0)
 
 
 class Funds(NamedTuple):
@@ -40,7 +18,7 @@ class Funds(NamedTuple):
     available: int | None = None
     reserved: int = 0
 
-    def text(self, amount: float) -> str:
+    def text(self, amount: int) -> str:
         return self.currency.text(amount)
 
     def max_price_text(self) -> str:

@@ -8,6 +8,7 @@ from .._ends import FINAL
 from .._errors import ApiError, CiroError
 from .._runs.screen import say
 from .._transport import Transport
+from .._wait_reasons import detail_of
 
 _POLL_SECS = 1
 
@@ -56,5 +57,5 @@ async def until_running(transport: Transport, job: dict[str, Any]) -> dict[str, 
             found = await transport.call("GET", f"/jobs/{job['id']}/explain")
             if found["state"] == "pending" and found["reason"] not in told:
                 told.add(found["reason"])
-                say(f"{name_of(job)} waits: {found['detail']}")
+                say(f"{name_of(job)} waits: {await detail_of(found, transport)}")
     return job
