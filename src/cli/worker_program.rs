@@ -2,6 +2,7 @@
 
 mod client_code;
 mod control;
+mod hand_back;
 mod host;
 mod job_types;
 mod join;
@@ -10,6 +11,7 @@ mod ollama;
 mod package_service;
 mod places;
 mod questions;
+mod replacement;
 mod service;
 mod setup;
 mod status;
@@ -53,8 +55,8 @@ pub fn main() -> ExitCode {
         Some(Command::Setup(answers)) => Ok(exit_code(setup::run(&args, answers))),
         Some(Command::Move { addresses }) => Ok(exit_code(moving::run(&args, addresses))),
         Some(Command::Status { json }) => Ok(exit_code(control::status(&args, *json))),
-        Some(Command::Pause { now: false }) => Ok(exit_code(control::set_paused(&args, true))),
-        Some(Command::Pause { now: true }) => Ok(exit_code(control::pause_now(&args))),
+        Some(Command::Pause { now: false, all: false }) => Ok(exit_code(control::set_paused(&args, true))),
+        Some(Command::Pause { all, .. }) => Ok(exit_code(hand_back::run(&args, *all))),
         Some(Command::Resume) => Ok(exit_code(control::set_paused(&args, false))),
         Some(Command::Reload) => Ok(exit_code(control::reload(&args))),
         Some(Command::ClearCache) => Ok(exit_code(control::clear_cache(&args))),

@@ -213,6 +213,7 @@ impl AttemptResult {
             Cause::Cancelled => "cancelled",
             Cause::LeaseLost => "lease_lost",
             Cause::Stopping => "worker_stopping",
+            Cause::Reclaimed => ciro_base::wire::NOT_READY,
             Cause::TooLarge => return Self::Failed(Failure::outgrew_disk()),
             Cause::Replaced => return Self::Abandoned,
         };

@@ -118,6 +118,35 @@ async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_othe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_worker_unawares() {
+    let (cluster, ana) = (Cluster::closed(1).await, Person::new());
+    cluster.administer(&["balance", "unit", "EUR", "--decimals", "2"]);
+    let line = cluster.invite_person(&["ana"]);
+    let join = |more: &[&str]| ana.owner(&[&["join", &line, "--run", "sha256", "--yes"], more].concat());
+    assert_refused(&mut join(&["--only-settled", "yes"]), 2, "does not pay on chain");
+    assert!(ana.has_no_worker_and_no_login());
+    said(&mut join(&["--per-cpu-hour", "2EUR"]), 0);
+
+    let config = ana.home.path().join(".config/ciro/worker.toml");
+    let written = fs::read_to_string(&config).unwrap();
+    for (price, words) in [("3 USD", "expected EUR"), ("0.001 EUR", "more than 2 decimals")] {
+        fs::write(&config, written.replace("2 EUR", price)).unwrap();
+        assert_refused(&mut ana.owner(&["reload"]), 2, words);
+    }
+    assert_refused(&mut join(&["-c", "other.toml"]), 2, "belongs to a running worker");
+    let status = run(&mut ana.owner(&["status"]));
+    assert!(status.contains("2 EUR per CPU hour") && status.contains("takes jobs"), "{status}");
+    fs::write(&config, written.replace("2 EUR", "3 EUR")).unwrap();
+    assert!(said(&mut ana.owner(&["reload"]), 0).contains("Prices: 3 EUR per CPU hour"));
+
+    let replaced = said(&mut join(&["-c", "other.toml", "--overwrite"]), 0);
+    assert!(replaced.contains("replaces the running worker and its prices: 3 EUR"), "{replaced}");
+    said(&mut ana.owner(&["stop"]), 0);
+    assert_refused(&mut join(&["-c", "third.toml"]), 2, "belongs to the worker of");
+    assert!(!ana.home.path().join("third.toml").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_learns_the_limits_and_prices_of_a_worker_as_soon_as_it_has_joined() {
     let (cluster, ben) = (Cluster::closed(1).await, Person::new());
     let told = said(&mut cluster.local(0, &["invite", "eva"]), 0);

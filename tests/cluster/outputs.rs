@@ -10,7 +10,7 @@ use crate::{secs, until};
 
 const MIB: u64 = 1 << 20;
 
-const SMALL_FILES: (&str, &str) = ("CIRO__FILES__MAX_FILE_MB", "1");
+pub const SMALL_FILES: (&str, &str) = ("CIRO__FILES__MAX_FILE_MB", "1");
 
 /// The file in which a worker keeps an output.
 fn kept(worker: &Path, sha256: &str) -> std::path::PathBuf {

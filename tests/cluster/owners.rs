@@ -3,6 +3,7 @@
 mod bills;
 mod money;
 mod offers;
+mod taking_back;
 
 use std::fs;
 use std::process::Command;

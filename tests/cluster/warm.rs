@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::cluster::Cluster;
+use crate::harness::process::runs_job;
 use crate::harness::programs::run;
 use crate::{secs, until};
 
@@ -61,6 +62,21 @@ impl Jobs {
         cluster.until_status(0, "no process is kept", |status| status["kept"] == json!([])).await;
         run(&mut cluster.as_owner(0, &["resume"]));
     }
+
+    pub async fn assert_pause_all_ends_a_busy_process(&self, cluster: &Cluster) {
+        let mut fields = json!({"payload": STANDARD.encode("echo busy >&2; sleep 600"), "keep_warm_secs": 600});
+        fields.as_object_mut().unwrap().extend(self.0.as_object().cloned().unwrap());
+        let job = cluster.start_job("busy", fields).await;
+        until(secs(60), "the job prints", async || {
+            cluster.cli(0, &["job", "logs", &job]).contains("busy").then_some(())
+        })
+        .await;
+        assert!(run(&mut cluster.as_owner(0, &["pause", "--all"])).contains("1 job handed back, 0 jobs still"));
+        assert_eq!(cluster.client.in_state(0, &job, "pending", secs(30)).await["failures"], 0);
+        assert!(!runs_job(&job));
+        cluster.client.cancel(0, &job).await;
+        run(&mut cluster.as_owner(0, &["resume"]));
+    }
 }
 
 fn worker(more: &str) -> String {
@@ -74,6 +90,7 @@ async fn a_kept_command_serves_one_client_and_ends_at_a_pause_and_with_its_worke
     let jobs = Jobs(json!({}));
     jobs.assert_clients_are_apart(&cluster).await;
     jobs.assert_pause_ends_all(&cluster).await;
+    jobs.assert_pause_all_ends_a_busy_process(&cluster).await;
 
     let process = format!("/proc/{}/cwd", jobs.output(&cluster, "echo $$").await);
     cluster.workers[0].process.as_mut().unwrap().signal(Signal::SIGKILL);

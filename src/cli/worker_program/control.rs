@@ -12,7 +12,7 @@ use super::places;
 use crate::error::{Failure, Kind, printable};
 use crate::terminal::output::{self, counted};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn status(args: &Args, as_json: bool) -> Result<(), Failure> {
     let data_dir = places::data_dir(args)?;
@@ -34,37 +34,13 @@ pub(super) fn worker_directory(args: &Args) -> Result<PathBuf, Failure> {
 }
 
 /// Returns the data directory.
-fn store_pause(args: &Args, is_paused: bool) -> Result<PathBuf, Failure> {
+pub(super) fn store_pause(args: &Args, is_paused: bool) -> Result<PathBuf, Failure> {
     let data_dir = worker_directory(args)?;
     control::set_paused(&data_dir, is_paused).map_err(|error| failure(&data_dir, &error))?;
     Ok(data_dir)
 }
 
-pub(super) fn pause_now(args: &Args) -> Result<(), Failure> {
-    let data_dir = store_pause(args, true)?;
-    let saving = |status: &Status| status.running.iter().filter(|job| job.saves).count() as u64;
-    let first = send_new(&data_dir, Order::HandBack)?.unwrap_or_default();
-    let jobs = saving(&first);
-    if jobs > 0 {
-        output::say(&format!("saving {}; the worker also does that if you end this command", counted(jobs, "job")));
-    }
-    while let Some(status) = send(&data_dir, Order::HandBack)? {
-        if !status.causes.iter().any(|cause| cause.code == "paused") {
-            return Err(Failure::new(Kind::Failed, "the worker was resumed"));
-        }
-        let running = counted(status.running.len() as u64, "job");
-        if saving(&status) == 0 {
-            if let Some(loss) = unsaved_between(&first, &status) {
-                return Err(Failure::new(Kind::Failed, format!("paused, but {loss}")));
-            }
-            return output::line(&format!("paused; {} handed back, {running} still running", counted(jobs, "job")));
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    output::line("paused; the worker is not running, and this holds for its next start")
-}
-
-fn unsaved_between(before: &Status, after: &Status) -> Option<String> {
+pub(super) fn unsaved_between(before: &Status, after: &Status) -> Option<String> {
     let count = after.unsaved.attempts.checked_sub(before.unsaved.attempts).filter(|count| *count > 0)?;
     Some(format!(
         "the last checkpoint of {} was not stored, so the work since the one before is lost and unpaid: {}",
@@ -127,6 +103,9 @@ pub(super) fn send_new(data_dir: &Path, order: Order) -> Result<Option<Status>, 
 pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
     let data_dir = places::data_dir(args)?;
     let was_running = control::is_running(&data_dir);
+    // An idle worker may end before it can answer a later question.
+    let before = if when_idle { send(&data_dir, Order::Status)? } else { None };
+    let mut unstored = before.and_then(|status| status.unstored_outputs).unwrap_or(0);
     let mut answer = send(&data_dir, if when_idle { Order::StopWhenIdle } else { Order::Stop })?;
     if !was_running {
         return Err(not_running(&data_dir));
@@ -134,11 +113,13 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
     let (first, mut said, mut loss) = (answer.clone().unwrap_or_default(), None, None);
     while let Some(status) = answer {
         loss = unsaved_between(&first, &status);
+        unstored = status.unstored_outputs.unwrap_or(unstored);
         if !status.causes.iter().any(|cause| cause.code == "stopping") {
             return Err(Failure::new(Kind::Failed, "the worker was resumed, or started again"));
         }
         let awaited = match status.running.len() {
-            0 => (!status.connected).then(|| "a coordinator, if a result is undelivered".to_owned()),
+            0 if !status.connected => Some("a coordinator, if a result is undelivered".to_owned()),
+            0 => status.unstored_outputs.filter(|count| *count > 0).map(|_| "any download of an output".to_owned()),
             running => Some(counted(running as u64, "job")),
         };
         if std::mem::replace(&mut said, awaited.clone()) != awaited
@@ -150,6 +131,12 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
         answer = send(&data_dir, Order::Status)?;
     }
     loss.inspect(|loss| output::say(&format!("warning: {loss}")));
+    if unstored > 0 {
+        output::say(&format!(
+            "warning: the cluster has no copy of {}, so clients can fetch that only while this worker runs",
+            counted(unstored as u64, "output")
+        ));
+    }
     output::line("stopped")
 }
 

@@ -19,7 +19,7 @@ use tokio::runtime::Runtime;
 use toml::toml;
 
 use super::questions::{self, Draft, Flag, Interview, is_yes, list};
-use super::{client_code, job_types, ollama, package_service, places, service, status};
+use super::{client_code, job_types, ollama, package_service, places, replacement, service, status};
 use crate::error::{Failure, Kind, printable};
 use crate::node::service_manager::has_systemd;
 use crate::submit::mebibytes;
@@ -79,6 +79,9 @@ fn refuse_options_of_a_run(args: &Args) -> Result<(), Failure> {
 pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answers, Failure> {
     refuse_options_of_a_run(args)?;
     let (config, data_dir) = places(args, flags)?;
+    if purpose != Purpose::Setup || flags.service {
+        replacement::check(args, flags, &config, &data_dir)?;
+    }
     if flags.run_here && !flags.service {
         client_code::check_account()?;
     }
@@ -255,7 +258,11 @@ fn ask_payment(interview: &mut Interview, flags: &Setup, market: &Market) -> Res
         ("--only-settled", &flags.only_settled),
         usual,
         |draft, answer| {
-            draft.set("price", "only_settled", is_yes(answer)?);
+            let only_settled = is_yes(answer)?;
+            if only_settled && !market.settles {
+                return Err("this cluster does not pay on chain, so the worker would get no jobs".to_owned());
+            }
+            draft.set("price", "only_settled", only_settled);
             Ok(())
         },
     )

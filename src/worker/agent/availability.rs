@@ -11,7 +11,7 @@ use ciro_base::wire::proto::mesh::v1::Pause;
 use ciro_domain::container::NO_IMAGE_GPUS;
 use ciro_domain::extension::WorkerExtension;
 use ciro_domain::models::{ModelDetails, ModelTerms, Models};
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::{Agent, Parts};
 use crate::attempts::failure_pause::FAILURE_PAUSE;
@@ -97,17 +97,26 @@ impl Agent {
         self.parts.monitor.gate.lock().is_closed(clock::now())
     }
 
-    /// Stops the jobs with checkpoints if the owner wants the machine back. They end as they do when the worker stops.
+    /// Stops jobs if the owner wants the machine back. Those with checkpoints end as they do when the worker stops. The
+    /// others are returned as not ready, which uses no attempt and costs no reputation.
     pub(super) fn hand_back_if_due(&mut self) {
         let Parts { monitor, running_attempts, .. } = &mut self.parts;
         let mut gate = monitor.gate.lock();
         let is_due =
             gate.hands_back || (self.settings.owner.hands_back_after_hours && gate.is_outside_hours(clock::now()));
+        let is_due_for_all = gate.hands_back_all;
         drop(gate);
-        if is_due {
-            let activity = monitor.activity.lock();
-            let saving = activity.running.iter().filter(|(_, job)| job.preemptible.is_some());
-            saving.for_each(|(key, _)| running_attempts.stop(*key, Cause::Stopping));
+        if !is_due {
+            return;
+        }
+        for (&key, running) in &monitor.activity.lock().running {
+            if running.preemptible.is_some() {
+                running_attempts.stop(key, Cause::Stopping);
+            } else if is_due_for_all && running_attempts.continues(key) {
+                info!(job = %key.0, attempt = key.1, "handed back without a checkpoint, as the owner has asked");
+                running.log.tell(&format!("attempt {} ends, because the worker's owner needs the machine", key.1));
+                running_attempts.stop(key, Cause::Reclaimed);
+            }
         }
     }
 

@@ -1,9 +1,10 @@
 //! Answers announcements, and counts their jobs for the owner.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use ciro_base::wire::proto::mesh::v1::{Announcement, Appraisal, Bids, OpenJob};
+use ciro_base::wire::proto::mesh::v1::{Announcement, Appraisal, Bids, OpenJob, Payment};
 use ciro_base::{clock, wire};
 use ciro_domain::{PeerId, Price, waiting_slots};
 use ciro_mesh::{Audience, Handle, Topic};
@@ -82,8 +83,10 @@ impl Agent {
 
     /// Why this worker would not bid for a job now.
     pub(super) fn appraisal(&self, asker: PeerId, job: &OpenJob) -> Appraisal {
-        let skip = self.with_capacity(asker, |capacity| self.skip_of(job, capacity));
-        skip.filter(|skip| *skip != Skip::Busy).map(|skip| self.explain(skip, job)).unwrap_or_default()
+        self.with_capacity(asker, |capacity| match self.skip_of(job, capacity) {
+            None | Some(Skip::Busy) => Appraisal::default(),
+            Some(skip) => explain(skip, job, capacity),
+        })
     }
 
     /// The reason for which this worker would make no bid that the job can pay, even with a free slot.
@@ -93,19 +96,6 @@ impl Agent {
             Ok(price) if offer.is_some_and(|offer| price > offer) => Some(Skip::TooExpensive),
             price => price.err(),
         }
-    }
-
-    pub(super) fn explain(&self, skip: Skip, job: &OpenJob) -> Appraisal {
-        let is_downloaded = !["", ciro_domain::files::SCHEME].contains(&job.input_scheme.as_str());
-        let largest = job.shared_download_size.max(if is_downloaded { job.input_size } else { 0 });
-        let most = self.settings.transfers.inputs.max_bytes;
-        let text = match skip {
-            Skip::Input if largest > most => {
-                format!("have a download of {largest} bytes, while this worker's inputs.max_bytes is {most}")
-            }
-            _ => skip.text().to_owned(),
-        };
-        Appraisal { text, ..skip.appraisal() }
     }
 
     fn price_of(&self, job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<Price, Skip> {
@@ -124,6 +114,7 @@ impl Agent {
         let takes_jobs = !self.is_stopping() && !self.takes_none();
         let secs_left = self.parts.monitor.gate.lock().secs_left(clock::now());
         let owner = &self.settings.owner;
+        let has_token = self.parts.monitor.has_token.load(Ordering::Relaxed);
         let capacity = WorkerCapacity {
             capabilities: &self.settings.capabilities,
             terms: &terms,
@@ -143,12 +134,37 @@ impl Agent {
             hands_back: owner.hands_back_after_hours,
             checkpoint_max: self.settings.transfers.store_bytes,
             disk: &self.disk_room,
-            unpaid_clients: &owner.unpaid_limit.map(|limit| self.unpaid.refused(limit, now)).unwrap_or_default(),
+            unpaid_clients: &owner
+                .unpaid_limit
+                .map(|limit| self.unpaid.refused(limit, has_token, now))
+                .unwrap_or_default(),
             unavailable: &self.unavailable_within_types(),
             turn: rand::random(),
         };
         decide(&capacity)
     }
+}
+
+/// The reason for a client, with its figures or its remedy where the worker knows them.
+pub(super) fn explain(skip: Skip, job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Appraisal {
+    let is_downloaded = !["", ciro_domain::files::SCHEME].contains(&job.input_scheme.as_str());
+    let largest = job.shared_download_size.max(if is_downloaded { job.input_size } else { 0 });
+    let most = capacity.fetched_max;
+    let text = match skip {
+        Skip::Input if largest > most => {
+            format!("have a download of {largest} bytes, while this worker's inputs.max_bytes is {most}")
+        }
+        Skip::UnpaidClient if bidder::appraise(&as_metered(job), capacity).is_ok() => {
+            "are from a client above limits.max_unpaid_percent, unless they have --metered".to_owned()
+        }
+        _ => skip.text().to_owned(),
+    };
+    Appraisal { text, ..skip.appraisal() }
+}
+
+fn as_metered(job: &OpenJob) -> OpenJob {
+    let payment = Payment { metered: true, ..job.payment.clone().unwrap_or_default() };
+    OpenJob { payment: Some(payment), ..job.clone() }
 }
 
 /// Signs an answer to an announcement and publishes it.

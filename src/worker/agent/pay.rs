@@ -20,12 +20,17 @@ impl Agent {
         let is_accepted_credit = payment.from_credit && self.settings.price_list.accepts_credit();
         let is_paid = is_billed && !may_be_free && (payment.settled || is_unsettled_paid || is_accepted_credit);
         if payment.checked && done.failure.is_none() {
-            let held =
-                HeldResult { client: payment.client.clone(), worked: done.worked, bid: price, counts_as_paid: is_paid };
+            let held = HeldResult {
+                client: payment.client.clone(),
+                worked: done.worked,
+                bid: price,
+                is_metered: payment.metered,
+                counts_as_paid: is_paid,
+            };
             self.parts.monitor.activity.lock().held.add(done.key, held);
         }
         if self.settings.owner.unpaid_limit.is_some() {
-            self.unpaid.add(payment.client, done.worked, is_paid, clock::instant());
+            self.unpaid.add(payment.client, done.worked, payment.metered, is_paid, clock::instant());
         }
     }
 
@@ -33,7 +38,8 @@ impl Agent {
     pub(super) fn follow_kept_processes(&mut self) {
         let kept = &self.parts.attempt_runner.executor.kept;
         for (client, time) in kept.take_unpaid().into_iter().filter(|_| self.settings.owner.unpaid_limit.is_some()) {
-            self.unpaid.add(client, time, false, clock::instant());
+            // Metered jobs can keep a process too, so this time also counts against them.
+            self.unpaid.add(client, time, true, false, clock::instant());
         }
         if !kept.is_empty() && (self.is_closed() || self.is_stopping()) {
             kept.tell_all_to_end();
@@ -45,7 +51,7 @@ impl Agent {
         let Some(result) = self.parts.monitor.activity.lock().held.reject(key) else { return };
         info!(job = %key.0, attempt = key.1, "the result has not passed a check, and is not paid");
         if result.counts_as_paid {
-            self.unpaid.turn_unpaid(&result.client, result.worked, clock::instant());
+            self.unpaid.turn_unpaid(&result.client, result.worked, result.is_metered, clock::instant());
         }
     }
 }

@@ -18,6 +18,7 @@ use ciro_domain::PeerId;
 use tracing::info;
 
 use super::Agent;
+use super::bidding::explain;
 use crate::attempts::running_attempts::{Cause, Key};
 use crate::bids::bid_hook::BidHook;
 use crate::bids::bidder::{self, WorkerCapacity};
@@ -100,7 +101,7 @@ impl Agent {
                 skip => skip,
             };
             match skip {
-                Some(skip) => Err(self.explain(skip, job)),
+                Some(skip) => Err(explain(skip, job, &capacity)),
                 None => Ok(bidder::answer(round, &capacity)),
             }
         })

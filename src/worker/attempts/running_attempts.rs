@@ -32,6 +32,8 @@ pub enum Cause {
     Replaced,
     /// The worker is shutting down, or hands the job back.
     Stopping,
+    /// The owner wants the machine back, and the job has no checkpoints.
+    Reclaimed,
     /// Its files have taken the worker beyond its limit for the disk.
     TooLarge,
 }

@@ -27,6 +27,7 @@ use prost::Message;
 
 use super::pricing::Rates;
 use super::skip::Skip;
+use super::unpaid::UnpaidClient;
 use crate::files::disk_room::DiskRoom;
 use crate::files::inputs::LOADED_MAX;
 use crate::machine::resource_pool::{ResourcePool, Wanted};
@@ -102,7 +103,7 @@ pub struct WorkerCapacity<'a> {
     pub checkpoint_max: u64,
     pub disk: &'a DiskRoom,
     /// The clients with too much [unpaid time](super::unpaid).
-    pub unpaid_clients: &'a [String],
+    pub unpaid_clients: &'a [UnpaidClient],
     /// Random for each answer: selects which of the later jobs get bids.
     pub turn: u64,
 }
@@ -208,10 +209,10 @@ pub(crate) fn appraise(job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<P
         None => terms.rates.price(terms.price, job, expected_ms, capacity.load_permille),
     };
     let price = price.ok_or(Skip::RefusedClient)?;
-    let is_accepted_credit = payment.from_credit && terms.rates.accept_credit;
-    require(payment.settled || is_accepted_credit || !terms.rates.only_settled, Skip::NotSettled)?;
+    let is_settled = payment.settled || (payment.from_credit && terms.rates.accept_credit);
+    require(is_settled || !terms.rates.only_settled, Skip::NotSettled)?;
     require(!payment.metered || price.0 == 0 || terms.rates.rent(job).0 > 0, Skip::Metered)?;
-    require(!capacity.unpaid_clients.contains(&payment.client), Skip::UnpaidClient)?;
+    require(!capacity.unpaid_clients.iter().any(|client| client.excludes(payment, is_settled)), Skip::UnpaidClient)?;
     Ok(price)
 }
 

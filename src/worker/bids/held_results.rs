@@ -17,6 +17,7 @@ pub(crate) struct HeldResult {
     pub client: String,
     pub worked: Duration,
     pub bid: Price,
+    pub is_metered: bool,
     /// Whether its time was counted as paid.
     pub counts_as_paid: bool,
 }

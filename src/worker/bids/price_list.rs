@@ -100,6 +100,12 @@ impl PriceList {
         (!free.is_empty()).then(|| format!("jobs of these types are free if they reserve no GPU or memory: {free}"))
     }
 
+    /// Says that the worker takes no job at all in a cluster that does not pay on chain, if so.
+    pub fn warning_without_chain(&self) -> Option<String> {
+        let text = "this worker gets no jobs, because the cluster does not pay on chain: remove price.only_settled";
+        (self.common.only_settled && !self.accepts_credit()).then(|| text.to_owned())
+    }
+
     /// Says what the first price without a symbol comes to, in a cluster that has a token.
     pub fn unit_warning(&self, currency: Option<&Currency>) -> Option<String> {
         let bare = self.all().find(|amount| amount.0.symbol().is_none() && !amount.0.is_zero())?;

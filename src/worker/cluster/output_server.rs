@@ -73,7 +73,11 @@ impl OutputServer {
     }
 
     async fn read_output(&self, digest: &Digest, range: &FetchRange) -> FetchReply {
-        self.read_at.store(clock::now().0, Ordering::Relaxed);
+        // The leader asks for the first byte again and again, to see that an output without room in the cluster exists.
+        let is_probe = range.offset == 0 && range.length == 1;
+        if !is_probe {
+            self.read_at.store(clock::now().0, Ordering::Relaxed);
+        }
         let read = match self.blobs.size(digest) {
             Some(_) => self.blobs.read(digest, range.offset, range.length).await,
             None => self.checkpoints.read(digest, range.offset, range.length).await,

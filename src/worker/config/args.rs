@@ -164,6 +164,9 @@ pub enum Command {
         /// Also save the jobs that have checkpoints, hand them back, and wait until that is done
         #[arg(long)]
         now: bool,
+        /// As --now, but also hand back the jobs without checkpoints. Their work so far is lost and unpaid
+        #[arg(long)]
+        all: bool,
     },
     /// Take jobs again after `pause` or `stop --when-idle`
     Resume,

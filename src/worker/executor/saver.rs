@@ -115,7 +115,7 @@ impl Cause {
         match self {
             Self::Cancelled | Self::Stopping => true,
             Self::LeaseLost | Self::TooLarge => work.extras.is_run,
-            Self::Replaced => false,
+            Self::Replaced | Self::Reclaimed => false,
         }
     }
 }

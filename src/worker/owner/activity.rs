@@ -84,6 +84,8 @@ pub(crate) struct Running {
     /// Set for a job with checkpoints.
     pub preemptible: Option<Arc<Preemptible>>,
     pub log: Arc<AttemptLog>,
+    pub is_run: bool,
+    pub asks_model: bool,
     /// The GPUs that it may use. `None`: all.
     pub cards: Option<Vec<String>>,
     pub since: Instant,
@@ -104,6 +106,8 @@ impl Running {
             payment,
             preemptible,
             log: Arc::clone(&work.log),
+            is_run: extras.is_run,
+            asks_model: extras.model.is_some(),
             cards,
             since,
             permits_ssh,

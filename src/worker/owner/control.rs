@@ -45,6 +45,8 @@ pub enum Order {
     Resume,
     /// While the worker is paused, it saves its jobs with checkpoints and gives them back.
     HandBack,
+    /// It also gives back its other jobs, whose work is lost.
+    HandBackAll,
     /// These two have an [`Outcome`].
     Reload,
     Trial,
@@ -149,10 +151,10 @@ impl Server {
         match order {
             Order::Reload => {
                 let read = Tasks::new().spawn_blocking(move || settings.read_again()).await.ok()?;
-                Some(Outcome::Reloaded(read.map(|(new, need_restart)| {
-                    self.monitor.reload(new);
-                    need_restart
-                })))
+                Some(Outcome::Reloaded(match read {
+                    Ok((new, need_restart)) => self.monitor.reload(new).await.map(|()| need_restart),
+                    Err(why) => Err(why),
+                }))
             }
             Order::Move => {
                 let read = Tasks::new().spawn_blocking(move || settings.read_again()).await.ok()?;
@@ -178,9 +180,11 @@ impl Server {
         let is_paused = pause_file(&self.settings.data_dir).exists();
         let mut gate = self.monitor.gate.lock();
         gate.is_paused = is_paused;
-        gate.hands_back = is_paused && (gate.hands_back || order == Order::HandBack);
+        gate.hands_back_all = is_paused && (gate.hands_back_all || order == Order::HandBackAll);
+        gate.hands_back = is_paused && (gate.hands_back || gate.hands_back_all || order == Order::HandBack);
         match order {
-            Order::Status | Order::HandBack | Order::Reload | Order::Trial | Order::ClearCache | Order::Move => {}
+            Order::Status | Order::HandBack | Order::HandBackAll => {}
+            Order::Reload | Order::Trial | Order::ClearCache | Order::Move => {}
             Order::Resume => gate.stops_when_idle = false,
             Order::StopWhenIdle => gate.stops_when_idle = true,
             Order::Stop => self.stop.cancel(),

@@ -14,6 +14,8 @@ pub(crate) struct Gate {
     pub is_paused: bool,
     /// The owner has paused the worker, and wants the machine back now.
     pub hands_back: bool,
+    /// That also holds for the jobs without checkpoints.
+    pub hands_back_all: bool,
     pub stops_when_idle: bool,
     /// False while the prices cannot be converted with the cluster's token.
     pub has_prices: bool,

@@ -124,12 +124,22 @@ impl Monitor {
             .collect()
     }
 
-    pub fn reload(&self, settings: Settings) {
+    /// Refuses prices that the cluster's currency cannot express. While no leader answers, an unknown one may fit.
+    pub async fn reload(&self, settings: Settings) -> Result<(), String> {
+        if settings.price_list.needs_currency() {
+            let status = self.status(false).await;
+            let has_leader = status.connected && !status.causes.iter().any(|cause| cause.code == "no_leader");
+            let currency = status.market.currency.as_ref();
+            if let Some(problem) = settings.price_list.problem(currency).filter(|_| has_leader || currency.is_some()) {
+                return Err(format!("the price {problem}"));
+            }
+        }
         let typed = Typed::of(&settings);
         tracing::info!(prices = typed.price_list.describe(), hours = typed.hours, "configuration reloaded");
         self.gate.lock().set_hours(settings.owner.hours.clone());
         *self.typed.lock() = typed;
         *self.reloaded.lock() = Some(settings);
+        Ok(())
     }
 
     /// Whether a running job or a kept process may be using this GPU.
@@ -183,6 +193,9 @@ impl Monitor {
         warnings.extend(earlier_address.map(|address: Felt| {
             format!("the cluster still pays {address}, which this worker has named before: set worker.payout_address")
         }));
+        if standing.has_leader && !standing.settles {
+            warnings.extend(self.typed.lock().price_list.warning_without_chain());
+        }
         let (prices, hours) = {
             let typed = self.typed.lock();
             (typed.price_list.describe(), typed.hours.clone())
@@ -208,6 +221,7 @@ impl Monitor {
             ssh: ssh_connections(&activity),
             kept: runner.map(|runner| runner.executor.kept.status()).unwrap_or_default(),
             unsaved: runner.map(|runner| runner.checkpoints.unsaved.lock().clone()).unwrap_or_default(),
+            unstored_outputs: standing.needed_outputs.map(|needed| needed.sha256.len()),
             trusted: standing.trusted,
             reputation: standing.reputation,
             reputation_changes: changes
@@ -283,6 +297,8 @@ fn running_jobs(activity: &Activity) -> Vec<RunningJob> {
         r#type: job.kind.clone(),
         running_secs: job.since.elapsed().as_secs(),
         saves: job.preemptible.is_some(),
+        run: job.is_run,
+        streamed: job.asks_model && job.log.was_read(),
         price: job.price,
         settled: job.payment.settled,
         metered: job.payment.metered,

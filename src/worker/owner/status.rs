@@ -28,6 +28,8 @@ pub struct Status {
     /// The idle processes that wait for the next job.
     pub kept: Vec<KeptProcess>,
     pub unsaved: Unsaved,
+    /// The outputs that only this worker has. `None` if no coordinator reports them now.
+    pub unstored_outputs: Option<usize>,
     pub trusted: bool,
     pub reputation: Option<u32>,
     /// Oldest first.
@@ -98,6 +100,12 @@ pub struct RunningJob {
     /// Whether it has checkpoints, and so can be handed back.
     #[serde(default)]
     pub saves: bool,
+    /// Whether it is a project's run, which continues from its checkpoint only if it is resumable.
+    #[serde(default)]
+    pub run: bool,
+    /// Whether its client has a part of its answer, so that it cannot start again.
+    #[serde(default)]
+    pub streamed: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

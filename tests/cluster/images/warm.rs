@@ -49,6 +49,7 @@ async fn a_kept_container_serves_one_client_and_one_image_within_the_owners_limi
     jobs_with(&image, 500).earlier_jobs(&cluster).await;
     assert_eq!(podman.containers(), 1, "the others have given up their memory");
     jobs.assert_pause_ends_all(&cluster).await;
+    jobs.assert_pause_all_ends_a_busy_process(&cluster).await;
     assert_eq!(podman.containers(), 0);
 
     // A job right after the death of its container does not fail.

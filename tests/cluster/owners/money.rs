@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use crate::harness::cluster::Cluster;
-use crate::secs;
 use crate::strangers::config;
+use crate::{secs, until};
 
 fn bill(cluster: &Cluster, tag: &str) -> Value {
     serde_json::from_str(&cluster.cli(0, &["--json", "job", "cost", "--tag", tag])).unwrap()
@@ -72,11 +72,11 @@ async fn a_bill_includes_the_checks_and_leaves_out_failed_jobs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_cancels_is_refused_and_others_are_served() {
+async fn a_client_that_cancels_is_refused_unless_it_meters_and_others_are_served() {
     let mut cluster = Cluster::start(1, 0).await;
     let limits =
         "[limits]\nmax_unpaid_percent = 50\nunpaid_allowance_secs = 0\n[jobs.long]\ncommand = ['sleep', '600']";
-    cluster.strangers(1, &(config(10, "cat") + limits)).await;
+    cluster.strangers(1, &(config(10, "cat").replace("[price]", "[price]\nper_cpu_hour = 1") + limits)).await;
     cluster.strangers(1, &config(1, "cat").replace("[price]", "[price]\nonly_settled = true")).await;
     cluster.client.set_token(&cluster.create_token(0, "cheat", "submit"));
     let job = cluster.start_job("read", json!({"type": "long"})).await;
@@ -84,9 +84,15 @@ async fn a_client_that_cancels_is_refused_and_others_are_served() {
     cluster.until_status(0, "the job has ended", |status| status["running"] == json!([])).await;
     cluster.submit_batch("more", 1, json!({"client_address": "0x123"})).await;
     cluster.until_cause(0, "unpaid_client").await;
-    cluster.until_cause(1, "not_settled").await;
+    let settled_only = cluster.until_cause(1, "not_settled").await;
+    assert!(settled_only["warnings"].to_string().contains("remove price.only_settled"), "{settled_only}");
+    let refused = cluster.list("tag=more").await.remove(0);
+    let names_remedy =
+        async || cluster.part_of(&refused, "explain").await.to_string().contains("--metered").then_some(());
+    until(secs(30), "the explanation names the remedy", names_remedy).await;
+    assert_eq!(cluster.run_batch("metered", 1, json!({"metered": true})).await[0]["state"], "completed");
 
     cluster.client.set_token(&cluster.create_token(0, "honest", "submit"));
-    assert_eq!(cluster.run_batch("honest", 1, json!({})).await[0]["owed"], "10");
+    assert_eq!(cluster.run_batch("honest", 1, json!({})).await[0]["owed"], "11");
     assert_eq!(cluster.list("tag=more").await[0]["attempt"], 0);
 }

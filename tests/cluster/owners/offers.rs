@@ -16,7 +16,7 @@ fn with_slots(config: &str, slots: u32) -> String {
     config.replace("max_parallel_jobs = 2", &format!("max_parallel_jobs = {slots}"))
 }
 
-fn saving(config: &str) -> String {
+pub(super) fn saving(config: &str) -> String {
     config
         .replace("client_secrets", "checkpoints = true\nclient_secrets")
         .replace("']\ncheck", "', '{outputs}']\ncheck")
