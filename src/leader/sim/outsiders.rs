@@ -12,6 +12,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use ciro_domain::access::AccessCommand;
 use ciro_domain::extension::JobExtension;
 use ciro_domain::{Command, JobId, JobSpec, JobState, Price, WorkerId, fixtures};
 use ciro_mesh::Identity;
@@ -91,10 +92,28 @@ impl Cluster {
         }
     }
 
+    /// Closes the cluster. Its workers are admitted, and so are all that join later.
+    fn close(&mut self) {
+        self.rounds.commit(vec![Command::Access(AccessCommand::CloseAdmission)]);
+    }
+
+    /// Adds an honest, trusted worker that asks this many times as much as the first one.
+    fn add_server(&mut self, times: u128) {
+        let first = self.hands[0].conduct;
+        self.join(first.with_prices_times(times), 1);
+        let server = self.hands.last().unwrap().identity.id();
+        self.honest.push(server);
+        self.rounds.commit(vec![Command::Access(AccessCommand::TrustWorker(server))]);
+    }
+
     fn join(&mut self, conduct: Conduct, keys: usize) {
         for _ in 0..keys {
             let hand = Hand::new(Identity::from_secret(self.rng.random()), conduct);
+            if self.rounds.state.access().is_closed() {
+                self.rounds.commit(vec![Command::Access(AccessCommand::AdmitWorker { worker: hand.identity.id() })]);
+            }
             self.rounds.commit(vec![hand.registration()]);
+            assert!(self.rounds.state.worker(hand.identity.id()).is_some(), "the worker was refused");
             self.hands.push(hand);
         }
     }

@@ -10,7 +10,6 @@
 
 mod cases;
 
-use ciro_domain::access::AccessCommand;
 use ciro_domain::score::{Policy, Weights};
 use rand::seq::IndexedRandom as _;
 

@@ -71,6 +71,16 @@ impl Conduct {
     pub const OUTSIDERS: [Self; 6] =
         [Self::BROKEN, Self::BROKEN_LATE, Self::SLEEPING, Self::EXPENSIVE, Self::CHEAP, Self::CHEAP_AND_SLOW];
 
+    pub fn with_prices_times(self, times: u128) -> Self {
+        Self {
+            fixed: self.fixed * times,
+            price_percent: self.price_percent * times,
+            input_percent: self.input_percent * times,
+            output_percent: self.output_percent * times,
+            ..self
+        }
+    }
+
     fn hourly_prices(self) -> HourlyPrices {
         HourlyPrices { per_cpu: Price(HONEST_PER_HOUR * self.price_percent / 100), ..HourlyPrices::default() }
     }
@@ -97,6 +107,8 @@ pub(super) struct Hand {
     pub conduct: Conduct,
     /// The estimate in its bids.
     pub expected_ms: u32,
+    /// It bids, but says that it has no room.
+    pub denies_room: bool,
     pub runs: u32,
     /// The time of all its runs.
     pub used_ms: u64,
@@ -105,7 +117,7 @@ pub(super) struct Hand {
 
 impl Hand {
     pub fn new(identity: Identity, conduct: Conduct) -> Self {
-        Self { identity, conduct, expected_ms: 0, runs: 0, used_ms: 0, warm_at: None }
+        Self { identity, conduct, expected_ms: 0, denies_room: false, runs: 0, used_ms: 0, warm_at: None }
     }
 
     pub fn registration(&self) -> Command {
@@ -120,7 +132,7 @@ impl Hand {
         let (price, hourly_part) = self.conduct.bid(spec);
         Bidder {
             identity: &self.identity,
-            slots: self.conduct.slots,
+            slots: if self.denies_room { 0 } else { self.conduct.slots },
             price,
             hourly_part,
             expected_ms: self.expected_ms,

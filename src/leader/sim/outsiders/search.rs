@@ -1,5 +1,5 @@
 //! The search for the best cheat. A seed draws an outsider, a client and an honest worker. The client runs 200 equal jobs
-//! with the outsider and without it, and the two bills are compared.
+//! with the outsider and without it, and the two bills are compared. In a closed cluster, the outsider's keys are admitted.
 //!
 //! ```text
 //! cargo unit ciro-leader search::measure -- --ignored --nocapture                   the figures of the threat model
@@ -33,6 +33,9 @@ struct Setting {
     is_honest_trusted: bool,
     /// The outsider may have a slot for every job, and may do cheap and honest batches between its others.
     is_bold: bool,
+    is_closed: bool,
+    /// A trusted server asks this many times the honest price. The bill is compared with that of the honest worker alone.
+    server_times: Option<u128>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -175,6 +178,12 @@ impl Draw {
         let mut cluster = Cluster::of(self.seed, &[self.honest], self.setting.is_honest_trusted);
         cluster.run_ms = (self.client.run_ms, self.client.run_ms);
         cluster.rounds.commit(credit(1 << 60, 0));
+        if self.setting.is_closed {
+            cluster.close();
+        }
+        if let Some(times) = self.setting.server_times.filter(|_| keys > 0) {
+            cluster.add_server(times);
+        }
         cluster.prove_all();
         let mut sum = Figures::default();
         for done in (0..JOBS).step_by(self.client.batch_size as usize) {
@@ -188,7 +197,7 @@ impl Draw {
             if self.has_cheap_phases {
                 let cheap = Conduct { fixed: 1, price_percent: 0, slots: self.outsider.slots, ..Conduct::HONEST };
                 let conduct = if done / 20 % 2 == 1 { cheap } else { self.outsider };
-                (1..cluster.hands.len()).for_each(|hand| cluster.change(hand, conduct));
+                (cluster.honest.len()..cluster.hands.len()).for_each(|hand| cluster.change(hand, conduct));
             }
             cluster.submit_some(self.client.batch_size, |spec| self.options(spec));
             let batch = cluster.finish();
@@ -224,6 +233,8 @@ impl std::fmt::Display for Outcome {
 fn search(setting: Setting, seeds: std::ops::Range<u64>) -> ([f64; 3], usize) {
     let known = &mut BTreeMap::new();
     let mut all: Vec<Outcome> = seeds.clone().map(|seed| Draw::of(seed, setting).play(known)).collect();
+    all.sort_by(|a, b| b.time.total_cmp(&a.time));
+    let times = [all[all.len() / 10].time, all[0].time];
     all.sort_by(|a, b| b.bill.total_cmp(&a.bill));
     let with_one_key = all.iter().filter(|outcome| outcome.draw.keys == 1);
     all.iter()
@@ -234,11 +245,20 @@ fn search(setting: Setting, seeds: std::ops::Range<u64>) -> ([f64; 3], usize) {
     let figures = [all[all.len() / 10].bill, with_one_key.map(|it| it.bill).fold(0.0, f64::max), all[0].bill];
     let failed: usize = all.iter().map(|outcome| outcome.failed).sum();
     println!("{setting:?}, seeds {seeds:?}: ninth decile, worst with one key, worst: {figures:.1?}; {failed} failed");
+    println!("  the time in the ninth decile, and at worst: {times:.1?}");
     (figures, failed)
 }
 
-const CAREFUL: Setting =
-    Setting { policy: Policy::LowestCost, is_timeout_tight: true, is_honest_trusted: true, is_bold: false };
+const CAREFUL: Setting = Setting {
+    policy: Policy::LowestCost,
+    is_timeout_tight: true,
+    is_honest_trusted: true,
+    is_bold: false,
+    is_closed: false,
+    server_times: None,
+};
+
+const CLOSED: Setting = Setting { is_closed: true, ..CAREFUL };
 
 /// The most that an outsider may cost such a client: in the ninth decile, with one key, and at worst.
 const TARGETS: [f64; 3] = [1.5, 3.0, 15.0];
@@ -265,6 +285,14 @@ fn the_cheats_that_the_search_has_found_gain_little() {
     for (seed, cheat) in FOUND {
         println!("{cheat}");
         assert_small(Draw::of(seed, CAREFUL).play(&mut BTreeMap::new()));
+    }
+}
+
+/// The seeds in which admitted cheats gain most by lowering the going price.
+#[test]
+fn admitted_cheats_gain_little_by_a_lower_going_price() {
+    for seed in [26, 72, 84] {
+        assert_small(Draw::of(seed, CLOSED).play(&mut BTreeMap::new()));
     }
 }
 
@@ -321,4 +349,23 @@ fn measure_with_many_slots_and_cheap_phases() {
 #[ignore = "a measurement"]
 fn measure_without_a_trusted_worker() {
     search(Setting { is_honest_trusted: false, ..CAREFUL }, seeds(100));
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_with_admitted_cheats() {
+    for policy in [Policy::LowestCost, Policy::Balanced] {
+        for is_timeout_tight in [true, false] {
+            search(Setting { policy, is_timeout_tight, ..CLOSED }, seeds(100));
+        }
+    }
+    search(Setting { is_bold: true, ..CLOSED }, seeds(100));
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_with_admitted_cheats_and_an_expensive_server() {
+    for (policy, times) in [(Policy::LowestCost, 3), (Policy::LowestCost, 20), (Policy::Balanced, 20)] {
+        search(Setting { policy, is_honest_trusted: false, server_times: Some(times), ..CLOSED }, seeds(100));
+    }
 }
