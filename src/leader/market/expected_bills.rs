@@ -7,11 +7,11 @@ use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::unplaced::GoingPrice;
 use ciro_domain::{Timestamp, WorkerId};
 
-use super::going_price::Group;
+use super::going_price::{Group, needs_trusted};
 use super::job_bids::{Candidate, JobBids};
 use super::price_memory::{Terms, amount};
+use super::round::Round;
 use super::usage::Usages;
-use super::vetting::{is_last_attempt, is_passed_around};
 
 /// A trial may cost this many times the best bill, unless the job has its own factor.
 const TRIAL_FACTOR: f64 = 10.0;
@@ -34,8 +34,7 @@ pub(super) fn appraise(
 /// Keeps a job's last attempt for a trusted worker, busy or not. Otherwise a few cheap keys could fail any job.
 pub(super) fn keep_last_attempt(bids: &mut JobBids<'_>, group: &Group, at: Timestamp) {
     let job = bids.job;
-    let Some(trusted) = (is_last_attempt(job) || is_passed_around(job)).then(|| group.untried_trusted(job)).flatten()
-    else {
+    let Some(trusted) = needs_trusted(job).then(|| group.untried_trusted(job)).flatten() else {
         return;
     };
     let has_bid = bids.kept.iter().any(|it| it.is_trusted() && it.is_reliable(job));
@@ -47,7 +46,7 @@ pub(super) fn keep_last_attempt(bids: &mut JobBids<'_>, group: &Group, at: Times
 /// Keeps only the best trusted bid, because only its run shows whether strangers bill too much. Without trusted workers
 /// it keeps that of another owner than the cheapest. Returns that worker. Beside a free bid it waits until a stranger
 /// has billed.
-pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group, is_billed: bool) -> Option<WorkerId> {
+pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group, round: &Round, is_billed: bool) -> Option<WorkerId> {
     let job = bids.job;
     let is_comparable = job.attempt == 0 && job.redundancy() == 1 && job.spec.check().is_none();
     let is_able = |it: &Candidate<'_>| it.free.room > 0 && it.is_reliable(job);
@@ -61,15 +60,16 @@ pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group, is_billed: bool) ->
     let other =
         bids.cheapest(|it| is_able(it) && (it.is_trusted() || (!has_trusted && owner(it) != owner(cheapest))))?;
     let factor = job.spec.max_price_factor().filter(|own| *own > 0).map_or(TRIAL_FACTOR, |own| f64::from(own) / 1e3);
-    let worker = (other.bills.usual <= cheapest.bills.usual * factor).then_some(other.bid.worker)?;
+    let lowered = group.lowered_price(job, &round.vetting).map_or(f64::MAX, |(_, bills)| bills.usual);
+    let worker = (other.bills.usual <= cheapest.bills.usual.min(lowered) * factor).then_some(other.bid.worker)?;
     bids.refuse_if(AwardRefusal::Comparison, |it| it.bid.worker != worker);
     Some(worker)
 }
 
 /// Refuses the bids that are more than the job's factor above the going price, while the job can wait. A trial passes.
-pub(super) fn wait_for_fair_price(bids: &mut JobBids<'_>, group: &Group, at: Timestamp) -> Option<GoingPrice> {
-    let (worker, going) = group.going_price?;
-    let factor_permille = group.factor_permille(bids.job, at)?;
+pub(super) fn wait_for_fair_price(bids: &mut JobBids<'_>, group: &Group, round: &Round) -> Option<GoingPrice> {
+    let (worker, going) = group.going_price(bids.job, &round.vetting)?;
+    let factor_permille = group.factor_permille(bids.job, round.at)?;
     let allows_trials = bids.job.spec.max_price_factor().is_none();
     let is_too_high = |Candidate { bid, bills, .. }: &Candidate<'_>| {
         let is_trial = bills.scored < bills.usual && bills.scored <= going.usual;
@@ -78,7 +78,7 @@ pub(super) fn wait_for_fair_price(bids: &mut JobBids<'_>, group: &Group, at: Tim
     };
     let lowest_left_out = amount(bids.cheapest(is_too_high)?.bills.usual);
     let waits_until = group.waits_until(bids.job, worker);
-    if waits_until.is_some_and(|until| until <= at) {
+    if waits_until.is_some_and(|until| until <= round.at) {
         return None;
     }
     bids.refuse(|it| is_too_high(it).then(|| it.bills.reason(AwardRefusal::AboveGoingPrice)));

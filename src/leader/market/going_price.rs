@@ -4,9 +4,12 @@
 //! by the jobs that each has completed, so more keys move it in neither direction. Only workers count that may run the
 //! job, ask more than nothing, can be paid, and are working. [`super::expected_bills`] compares the bids with it.
 //!
+//! In a closed cluster every key needs an admission, so the median among the admitted strangers also counts if it is lower.
+//!
 //! Invariants
 //!
-//! * The going price is never below the lowest bill of a trusted worker that may run the job.
+//! * In an open cluster, the going price is never below the lowest bill of a trusted worker that may run the job.
+//! * An admitted stranger lowers the price only of jobs that it may win, and only while it keeps winning jobs.
 //! * A round examines at most [`WORKERS_MAX`] workers for a group of jobs, besides its bidders.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +26,7 @@ use super::parts::Usage;
 use super::price_memory::{Bills, PriceMemory, Terms, bytes_of, sizes};
 use super::track_record::TrackRecord;
 use super::usage::{Factors, NOISE, Usages};
-use super::vetting::{Vetting, is_passed_around};
+use super::vetting::{Vetting, is_last_attempt, is_passed_around};
 
 const WORKERS_MAX: usize = 48;
 
@@ -64,11 +67,12 @@ pub(super) struct Group {
     unspent: Option<Price>,
     /// The workers whose terms are known, and that can be paid.
     pub sellers: BTreeMap<WorkerId, Seller>,
-    /// With the worker that sets it.
-    pub going_price: Option<(WorkerId, Bills)>,
+    /// The going price unless admitted strangers lower it, with the worker that sets it.
+    going_price: Option<(WorkerId, Bills)>,
+    /// The admitted strangers that may lower a trusted worker's price, in the order of their bills.
+    admitted: Vec<WorkerId>,
 }
 
-#[derive(Clone, Copy)]
 pub(super) struct Seller {
     /// The amount that an award needs of the client's balance.
     pub needed: Price,
@@ -76,6 +80,8 @@ pub(super) struct Seller {
     factors: Factors,
     pub bills: Bills,
     is_trusted: bool,
+    /// The worker, if it is a stranger that a closed cluster has admitted.
+    admitted: Option<Arc<Worker>>,
     completed: u64,
     /// The group's type is one of its models, so the jobs are requests with a queue.
     serves_model: bool,
@@ -139,14 +145,17 @@ impl Survey<'_> {
             unspent: job.spec.reserves_from().map(|client| self.state.unspent(client)),
             sellers: BTreeMap::new(),
             going_price: None,
+            admitted: Vec::new(),
         };
         for worker in self.fleet.able_for(class).take(WORKERS_MAX) {
             let terms = self.memory.expected(self.state, key, job, worker);
-            if let Some(terms) = terms.filter(|_| self.vetting.could_run(job, worker)) {
+            if let Some(terms) = terms.filter(|_| self.vetting.could_run(job, worker))
+                && let Some(worker) = self.state.worker(worker.id)
+            {
                 group.add(worker, terms, self.is_working(&group, worker), self.record, self.at);
             }
         }
-        group.find_going_price();
+        group.find_going_price(self.memory, self.at);
         group
     }
 
@@ -160,10 +169,7 @@ impl Survey<'_> {
                 true => {
                     self.at.since(won_at.max(job.queued_at)) <= TRUSTED_MS || Likeness::of(held).work == group.like.work
                 }
-                false => {
-                    self.at.since(won_at.max(self.leads_since))
-                        <= STRANGER_MIN_MS.max(STRANGER_RUNS * whole_ms(group.size))
-                }
+                false => self.at.since(won_at.max(self.leads_since)) <= group.patience_ms(),
             }
         };
         self.fleet.free.get(&worker.id).is_some_and(|free| free.fits_now(job))
@@ -174,7 +180,7 @@ impl Survey<'_> {
 
 impl Group {
     /// Adds a worker, or replaces its terms.
-    pub fn add(&mut self, worker: &Worker, terms: Terms, is_working: bool, record: &TrackRecord, at: Timestamp) {
+    pub fn add(&mut self, worker: &Arc<Worker>, terms: Terms, is_working: bool, record: &TrackRecord, at: Timestamp) {
         let (job, streaks, work) = (&self.example, &record.streaks, self.like.work);
         let is_paused = streaks.paused(work).is_some_and(|paused| paused.contains(&worker.id));
         let is_failing = is_paused && (streaks.is_broken(work, worker.id) || !worker.is_proven());
@@ -188,8 +194,10 @@ impl Group {
         let factors = if terms.price.0 == 0 { Factors::USUAL } else { self.factors(&record.usages, worker) };
         let (needed, bills) = (needed.unwrap_or_default(), self.bills(terms, factors));
         let serves_model = worker.capabilities.models().types.contains(&job.spec.kind);
-        self.sellers
-            .insert(worker.id, Seller { needed, factors, is_working, bills, is_trusted, completed, serves_model });
+        let is_admitted = worker.standing.is_in_closed_cluster && !worker.standing.is_outsider && !is_trusted;
+        let admitted = is_admitted.then(|| Arc::clone(worker));
+        let seller = Seller { needed, factors, is_working, bills, is_trusted, admitted, completed, serves_model };
+        self.sellers.insert(worker.id, seller);
     }
 
     /// They are calculated once for a group.
@@ -202,7 +210,7 @@ impl Group {
         terms.bills(self.size, self.extremes, factors)
     }
 
-    pub fn find_going_price(&mut self) {
+    pub fn find_going_price(&mut self, memory: &PriceMemory, at: Timestamp) {
         let mut all: Vec<_> = self.sellers.iter().filter(|(_, seller)| seller.bills.usual > 0.0).collect();
         all.sort_by(|a, b| a.1.bills.usual.total_cmp(&b.1.bills.usual));
         let floor = all.iter().find(|(_, seller)| seller.is_trusted).map(|(_, seller)| seller.bills);
@@ -210,6 +218,34 @@ impl Group {
         let found = all.iter().find(|(_, seller)| seller.is_trusted).or_else(|| weighted_median(&all));
         let at_least = |bills: Bills| floor.filter(|floor| floor.usual > bills.usual).unwrap_or(bills);
         self.going_price = found.map(|(worker, seller)| (**worker, at_least(seller.bills)));
+
+        let keeps_winning = |worker| memory.awaited_ms(worker, at) <= self.patience_ms();
+        all.retain(|(worker, seller)| floor.is_some() && seller.admitted.is_some() && keeps_winning(**worker));
+        self.admitted = all.into_iter().map(|(worker, _)| *worker).collect();
+    }
+
+    /// The going price of one job, with the worker that sets it.
+    pub fn going_price(&self, job: &Job, vetting: &Vetting) -> Option<(WorkerId, Bills)> {
+        self.lowered_price(job, vetting).or(self.going_price)
+    }
+
+    /// The median among the admitted strangers, if it is below the price that the trusted workers allow. Only those count
+    /// that the job is not kept from. Otherwise it could refuse every bid that may win it.
+    pub fn lowered_price(&self, job: &Job, vetting: &Vetting) -> Option<(WorkerId, Bills)> {
+        if self.admitted.is_empty() || needs_trusted(job) {
+            return None;
+        }
+        let may_win = |worker: &Arc<Worker>| !let_down(job, worker.id) && vetting.accepts(job, worker);
+        let sellers = self.admitted.iter().filter_map(|worker| self.sellers.get_key_value(worker));
+        let able: Vec<_> = sellers.filter(|(_, seller)| seller.admitted.as_ref().is_some_and(may_win)).collect();
+        let (worker, median) = weighted_median(&able)?;
+        let (_, going) = self.going_price?;
+        (median.bills.usual < going.usual).then_some((**worker, median.bills))
+    }
+
+    /// How long jobs wait for a stranger that wins nothing.
+    fn patience_ms(&self) -> u64 {
+        STRANGER_MIN_MS.max(STRANGER_RUNS * whole_ms(self.size))
     }
 
     pub fn has_trusted(&self) -> bool {
@@ -247,6 +283,11 @@ impl Group {
         });
         for_queue.into_iter().chain(for_deadline).min()
     }
+}
+
+/// Whether the job is kept for a trusted worker, if there is one.
+pub(super) fn needs_trusted(job: &Job) -> bool {
+    is_last_attempt(job) || is_passed_around(job)
 }
 
 /// The first of the sorted sellers at which half of all their completed jobs are reached.

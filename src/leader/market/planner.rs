@@ -221,6 +221,7 @@ impl RoundPlanner {
         let mut wins = bid_signatures::award(round, &mut sifted, answers, blame);
         count_left_out(&mut wins, &sifted);
         self.memory.note_awards(round, &wins, now);
+        price_notes::note_waits(round, &sifted.waits, &wins, &mut self.memory.prices);
         self.trials.awards += if self.fleet.is_small() { 0 } else { wins.len() };
         self.passes.count(round, answers, &sifted.kept, &wins);
         self.backoffs.update(round, &self.fleet, (&sifted.kept, &wins), response_rate, now);

@@ -1,4 +1,4 @@
-//! What workers have last asked for each job type, and which jobs they have declined.
+//! What workers have last asked for each job type, which jobs they have declined, and since when jobs wait for them.
 //!
 //! A busy worker does not bid, so its price for a job is estimated from its last bid for the type and from its declared
 //! prices by the hour. A new leader takes the awards that the worker holds.
@@ -138,6 +138,8 @@ struct Declined {
 pub(super) struct PriceMemory {
     bids: BTreeMap<(Key, WorkerId), LastBid>,
     declined: BTreeMap<(Key, WorkerId), Declined>,
+    /// When a job first waited for an admitted worker's price, since that worker's last award.
+    awaited_since: BTreeMap<WorkerId, Timestamp>,
 }
 
 impl PriceMemory {
@@ -158,6 +160,20 @@ impl PriceMemory {
         let declined = self.declined.entry((group, worker)).or_insert(Declined { since: at, at, times: 0 });
         (declined.at, declined.times) = (at, declined.times.saturating_add(1));
         bound(&mut self.declined, |declined| declined.at);
+    }
+
+    pub fn note_wait(&mut self, worker: WorkerId, at: Timestamp) {
+        self.awaited_since.entry(worker).or_insert(at);
+        bound(&mut self.awaited_since, |since| *since);
+    }
+
+    pub fn note_win(&mut self, worker: WorkerId) {
+        self.awaited_since.remove(&worker);
+    }
+
+    /// How long jobs have waited for the worker's price while it has won nothing.
+    pub fn awaited_ms(&self, worker: WorkerId, at: Timestamp) -> u64 {
+        self.awaited_since.get(&worker).map_or(0, |since| at.since(*since))
     }
 
     /// The terms that the worker is expected to offer for a job of a group. `None` if they are not known, or if it does not

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::WorkerId;
-use ciro_domain::auction::{self, Bid, Bidder};
+use ciro_domain::auction::{self, Bid, Bidder, Win};
+use ciro_domain::unplaced::GoingPrice;
+use ciro_domain::{JobId, WorkerId};
 
 use super::likeness::Key;
 use super::price_memory::{PriceMemory, Terms};
@@ -40,7 +41,7 @@ pub(super) fn note(
     for (key, group) in groups.by_key.iter_mut().filter(|(key, _)| decided(key)) {
         let job = std::sync::Arc::clone(&group.example);
         for (free, answer) in answers.iter().filter_map(|(id, answer)| Some((round.free_workers.get(id)?, answer))) {
-            let worker = &*free.worker;
+            let worker = &free.worker;
             let is_usable = |bid: &&Bid| {
                 let for_example = Bid { attempt: job.attempt + 1, ..Bid::clone(bid) };
                 auction::is_valid(&job, &for_example, &Bidder { worker, room: 1 })
@@ -62,7 +63,23 @@ pub(super) fn note(
                 None => {}
             }
         }
-        group.find_going_price();
+        group.find_going_price(memory, round.at);
     }
     round.groups = groups;
+}
+
+/// Notes the admitted workers for whose price jobs wait. Such a worker could otherwise stop all jobs with a low price and
+/// free slots that it never fills.
+pub(super) fn note_waits(round: &Round, waits: &BTreeMap<JobId, GoingPrice>, wins: &[Win], memory: &mut PriceMemory) {
+    for job in round.jobs.iter().filter(|job| waits.contains_key(&job.id)) {
+        let lowered = round.groups.of(job.id).and_then(|group| group.lowered_price(job, &round.vetting));
+        if let Some((worker, _)) = lowered
+            && wins.iter().all(|win| win.job != job.id)
+        {
+            memory.note_wait(worker, round.at);
+        }
+    }
+    for win in wins {
+        memory.note_win(win.worker);
+    }
 }

@@ -78,8 +78,8 @@ pub(super) fn sift(
         expected_bills::appraise(bids, group, usages, |it| first_of.is_some() && is_idle(it));
         let is_due = first_of.is_some_and(|jobs| Family::needs_comparison(usages.family(family), jobs));
         let is_billed = || usages.family(family).is_some_and(|it| it.is_billed);
-        if !is_due || expected_bills::compare(bids, group, is_billed()).is_none() {
-            sifted.waits.extend(expected_bills::wait_for_fair_price(bids, group, round.at).map(|it| (job.id, it)));
+        if !is_due || expected_bills::compare(bids, group, round, is_billed()).is_none() {
+            sifted.waits.extend(expected_bills::wait_for_fair_price(bids, group, round).map(|it| (job.id, it)));
         }
     }
     trials.hold_trial(&mut all, now);

@@ -4,6 +4,7 @@
 //! millisecond, and charge the time used. *Outsiders* join them, with one key or with many. The [`search`] draws all of
 //! that from a seed, and [`fleets`] draws honest workers that differ. Real code: the [`Rounds`].
 
+mod admitted;
 mod balances;
 mod fleets;
 mod hands;
