@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::queries::LimitWaits;
 use crate::JobSpec;
 use crate::access::ClientId;
 use crate::extension::JobExtension;

@@ -1,14 +1,40 @@
 //! What the state says about limits and holdings.
 
+use std::collections::BTreeMap;
+
 use super::admission::Admission;
 use super::line::Line;
 use super::{Holding, Limit, LimitWait, ShareRules};
 use crate::access::ClientId;
-use crate::fair_queueing::{EVEN_AWARDS, Owner};
+use crate::fair_queueing::{Client, EVEN_AWARDS, Owner};
 use crate::job::Source;
 use crate::queue_key::QueueKey;
 use crate::resources::Resources;
 use crate::{Job, State, Timestamp};
+
+/// Finds the [`LimitWait`] of many jobs in one state. Each client's waiting jobs are examined once.
+#[derive(Default)]
+pub struct LimitWaits(BTreeMap<Client, Admission>);
+
+impl LimitWaits {
+    pub fn of(&mut self, state: &State, job: &Job) -> Option<LimitWait> {
+        let limit = state.limit_for(job.source);
+        let claim = job.spec.claim().filter(|claim| limit.counts(*claim))?;
+        let holding = state.holding(state.claimant(job));
+        if job.spec.is_preemptible() {
+            return (holding.unsaved > 0 && state.would_pass_limit(job)).then_some(LimitWait::Unsaved);
+        }
+        let key = QueueKey::of(job, state.level);
+        let client = key.claimant?;
+        let mut line = Line::of(state, client);
+        if job.next_attempt_at > state.now {
+            line.push(key.place(state.shares.pass(key.flow) / EVEN_AWARDS));
+            return Admission::of(state, limit, holding.ordinary, line).wait_of(job.id, key.class, claim);
+        }
+        let admission = self.0.entry(client).or_insert_with(|| Admission::of(state, limit, holding.ordinary, line));
+        admission.wait_of(job.id, key.class, claim)
+    }
+}
 
 impl State {
     pub fn share_rules(&self) -> &ShareRules {
@@ -45,18 +71,7 @@ impl State {
 
     /// Why its client's limit keeps a job that needs a run from being offered, if it does.
     pub fn limit_wait(&self, job: &Job) -> Option<LimitWait> {
-        let limit = self.limit_for(job.source);
-        let claim = job.spec.claim().filter(|claim| limit.counts(*claim))?;
-        let holding = self.holding(self.claimant(job));
-        if job.spec.is_preemptible() {
-            return (holding.unsaved > 0 && self.would_pass_limit(job)).then_some(LimitWait::Unsaved);
-        }
-        let key = QueueKey::of(job, self.level);
-        let mut line = Line::of(self, key.claimant?);
-        if job.next_attempt_at > self.now {
-            line.push(key.place(self.shares.pass(key.flow) / EVEN_AWARDS));
-        }
-        Admission::of(self, limit, holding.ordinary, line).wait_of(job.id, key.class, claim)
+        LimitWaits::default().of(self, job)
     }
 
     /// Whether the job is preemptible, and its start would take its client past the limit.
