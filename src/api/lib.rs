@@ -34,6 +34,7 @@ mod download;
 mod elections;
 mod end_cursor;
 mod events;
+mod fair_shares;
 mod files;
 mod health;
 mod history;
@@ -311,6 +312,7 @@ fn routes(limits: &Limits) -> Vec<route::Route> {
         jobs::routes(limits),
         files::routes(),
         workers::routes(),
+        fair_shares::routes(),
         network::routes(),
         chain::routes(),
         kafka::routes(),

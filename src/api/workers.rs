@@ -19,6 +19,7 @@ use warp::reply::Response;
 use self::registration::Registration;
 use self::reputation::ReputationBody;
 use super::decode;
+use super::fair_shares::machines::Machine;
 use super::jobs::inputs::ResourcesBody;
 use super::pagination::{self, Page, after};
 use super::params::{Kind, Param};
@@ -117,6 +118,8 @@ struct WorkerBody {
     max_parallel_jobs: u32,
     /// The resources that no job has reserved.
     free: ResourcesBody,
+    /// The GPUs that a job could get now. A worker that is offline, paused or without a free slot has none.
+    free_gpus: u32,
     #[schema(format = DateTime)]
     registered_at: String,
     /// When this node received the last heartbeat; null if never.
@@ -188,6 +191,7 @@ struct WorkerList {
 
 impl WorkerBody {
     fn of(state: &State, worker: &Worker, heard: Option<LastHeartbeat>) -> Self {
+        let machine = Machine::new(worker, state.worker_state(worker), state.free_resources(worker), heard.as_ref());
         let unavailable = heard.iter().flat_map(|heard| &heard.unavailable);
         Self {
             unavailable: unavailable
@@ -204,6 +208,7 @@ impl WorkerBody {
             jobs_running: state.jobs_of(worker.id).map_or(0, std::collections::BTreeSet::len),
             max_parallel_jobs: worker.capabilities.max_parallel_jobs,
             free: ResourcesBody::of(state.free_resources(worker)),
+            free_gpus: machine.free.gpus,
             registered_at: json_format::time(worker.registered_at),
             last_heartbeat_at: heard.map(|heard| json_format::time(heard.at)),
             version: worker.version.clone(),

@@ -6,6 +6,7 @@ pub(crate) mod members;
 pub(crate) mod restore;
 pub(crate) mod restore_files;
 pub(crate) mod series;
+pub(crate) mod share;
 pub(crate) mod status;
 pub(crate) mod worker;
 

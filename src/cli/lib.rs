@@ -32,7 +32,7 @@ use std::time::Duration;
 use clap::{Arg, Args, Parser, Subcommand};
 
 use ciro_bench as bench;
-use cluster::{series, worker};
+use cluster::{series, share, worker};
 use connection::client::Client;
 use connection::credential::Credential;
 use connection::login_file::Login;
@@ -211,6 +211,9 @@ enum Command {
     /// The workers of the cluster
     #[command(subcommand)]
     Worker(worker::Command),
+    /// Who holds the GPUs and who waits for them, and the limits of clients
+    #[command(subcommand)]
+    Share(share::Command),
     /// The members of the cluster
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -336,6 +339,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Command::Job(command) => block_on(job::run(command, &remote)),
         Command::File(command) => block_on(stored::run(command, &remote)),
         Command::Worker(command) => block_on(worker::run(command, &remote)),
+        Command::Share(command) => block_on(share::run(command, &remote)),
         Command::Cluster(command) => block_on(cluster::run(command, &remote)),
         Command::Network(command) => block_on(cluster::network(command, &remote)),
         Command::Kafka(command) => block_on(kafka::run(command, &remote)),

@@ -159,12 +159,15 @@ fn name_trust(worker: &mut Value) {
 fn summarize_free(worker: &mut Value) {
     let free = &worker["free"];
     let (Some(cpus), Some(ram_mb)) = (free["cpus"].as_f64(), free["ram_mb"].as_f64()) else { return };
+    // Nodes of earlier versions tell only which GPUs are not reserved.
+    let free_gpus = worker.get("free_gpus").unwrap_or(&free["gpus"]).clone();
     let gpus = match worker["capabilities"]["gpu_count"].as_u64() {
-        Some(all @ 1..) if worker["trusted"] != true => format!(", {}/{all} GPUs (claimed)", free["gpus"]),
-        Some(all @ 1..) => format!(", {}/{all} GPUs", free["gpus"]),
+        Some(all @ 1..) if worker["trusted"] != true => format!(", {free_gpus}/{all} GPUs (claimed)"),
+        Some(all @ 1..) => format!(", {free_gpus}/{all} GPUs"),
         _ => String::new(),
     };
     worker["free"] = format!("{}, {:.1} GiB{gpus}", counted(cpus, "CPU"), ram_mb / 1_024.0).into();
+    worker["free_gpus"] = free_gpus;
 }
 
 /// Groups workers, which are sorted by region, with a heading for each region.

@@ -19,6 +19,7 @@ use toml::{Table, toml};
 
 use super::service_manager;
 use crate::Remote;
+use crate::cluster::share;
 use crate::connection::client::{Call, Client};
 use crate::connection::local;
 use crate::error::{Failure, Kind, cannot};
@@ -35,6 +36,11 @@ const STORE_MAX_MB: u64 = 1 << 30;
 
 const HEADER: &str =
     "# Written by `ciro-coordinator setup`. `ciro-coordinator generate-config production -` shows all keys.\n";
+
+const PUBLIC_SHARES: &str = "People see each other's names and how many GPUs each one holds, but not their jobs. \
+                             `ciro-coordinator share private` hides that.";
+const PRIVATE_SHARES: &str =
+    "warning: people cannot see who holds the GPUs until you run `ciro-coordinator share public`";
 
 const BY_HAND: &str = "without the package: ciro-coordinator start --environment production --data-dir DIRECTORY \
                        --api-bind 0.0.0.0:8080 --set cluster.closed=true";
@@ -68,6 +74,10 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     started.map_err(|failure| failure.hint("see: journalctl -u ciro-coordinator"))?;
     let client = Client::local(&local::socket(DATA_DIR)?, remote.patience())?;
     client.call(&Call::get("/admission").query("consistency", "linearizable")).await?;
+    match client.call(&share::visibility(true)).await {
+        Ok(_) => say(PUBLIC_SHARES),
+        Err(failure) => say(&format!("{PRIVATE_SHARES}: {}", failure.message)),
+    }
     output::line(&format!(
         "The cluster runs at {host}, also after each boot. Only people whom you invite can use it.\n\
          If this machine has a firewall, open these ports:\n  \

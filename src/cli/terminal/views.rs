@@ -191,9 +191,11 @@ pub fn workers(workers: &[Value]) -> Result<(), Failure> {
     let row = |it: &Value| {
         let [name, state, trust, types, reputation, free] =
             ["name", "state", "trust", "capabilities.job_types", "reputation", "free"].map(|path| text(it, path));
-        [short_id(&it["id"]), name, state, trust, slots(it), gpus(it), types, reputation, free]
+        let free_gpus = gpus(it).and(text(it, "free_gpus"));
+        [short_id(&it["id"]), name, state, trust, slots(it), free_gpus, gpus(it), types, reputation, free]
     };
-    table(["id", "name", "state", "trust", "jobs", "GPUs", "types", "reputation", "free"], workers.iter().map(row))
+    let headings = ["id", "name", "state", "trust", "jobs", "free GPUs", "GPUs", "types", "reputation", "free"];
+    table(headings, workers.iter().map(row))
 }
 
 pub fn worker(worker: &Value) -> Result<(), Failure> {

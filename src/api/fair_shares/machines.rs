@@ -1,0 +1,118 @@
+//! The held and the free resources of workers.
+//!
+//! A resource is *free* if a job could get it now. So a worker that is offline, paused or without a free slot has none.
+
+use std::cmp::Reverse;
+
+use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
+use ciro_domain::resources::Resources;
+use ciro_domain::worker::WorkerState;
+use ciro_domain::{State, Worker};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use crate::jobs::inputs::ResourcesBody;
+
+const LISTED_MAX: usize = 100;
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = ResourceUsage)]
+pub struct Usage {
+    total: ResourcesBody,
+    /// The part that jobs have reserved.
+    held: ResourcesBody,
+    /// The part that a job could get now. A worker has none unless its state is online.
+    free: ResourcesBody,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = WorkerUsage)]
+pub struct MachineBody {
+    id: String,
+    name: Option<String>,
+    /// As in `GET /workers`, except for a worker that takes none of its job types now: that is paused or not_ready.
+    #[schema(pattern = "^(online|busy|paused|not_ready|draining|unhealthy|offline|banned)$")]
+    state: &'static str,
+    gpu_model: String,
+    usage: Usage,
+}
+
+pub struct Machines {
+    pub sum: Usage,
+    pub listed: Vec<MachineBody>,
+    pub omitted: usize,
+}
+
+/// One worker at one moment.
+pub struct Machine<'a> {
+    worker: &'a Worker,
+    state: &'static str,
+    is_gone: bool,
+    pub held: Resources,
+    pub free: Resources,
+}
+
+impl Machines {
+    pub fn of(state: &State, heartbeats: &Heartbeats) -> Self {
+        let mut all: Vec<_> = state.workers().map(|worker| Machine::of(state, heartbeats, worker)).collect();
+        all.sort_by_key(|it| (it.is_gone, it.total().gpus == 0, Reverse(it.free.gpus), it.worker.capabilities.name()));
+        let sum = |part: fn(&Machine) -> Resources| {
+            let parts = all.iter().filter(|it| !it.is_gone).map(part);
+            ResourcesBody::of(parts.fold(Resources::default(), Resources::plus))
+        };
+        Self {
+            sum: Usage { total: sum(|it| it.total()), held: sum(|it| it.held), free: sum(|it| it.free) },
+            listed: all.iter().take(LISTED_MAX).map(Machine::body).collect(),
+            omitted: all.len().saturating_sub(LISTED_MAX),
+        }
+    }
+}
+
+impl<'a> Machine<'a> {
+    fn of(state: &State, heartbeats: &Heartbeats, worker: &'a Worker) -> Self {
+        let (logged, unreserved) = (state.worker_state(worker), state.free_resources(worker));
+        let heard = heartbeats.read(worker.id, |heard| Self::new(worker, logged, unreserved, Some(heard)));
+        heard.unwrap_or_else(|| Self::new(worker, logged, unreserved, None))
+    }
+
+    pub fn new(worker: &'a Worker, logged: WorkerState, unreserved: Resources, heard: Option<&LastHeartbeat>) -> Self {
+        let refusal = match logged {
+            WorkerState::Online | WorkerState::Busy => heard.and_then(|heard| refusal(worker, heard)),
+            _ => None,
+        };
+        Self {
+            worker,
+            state: refusal.unwrap_or(logged.as_str()),
+            is_gone: matches!(logged, WorkerState::Offline | WorkerState::Banned),
+            held: worker.capabilities.resources().minus(unreserved),
+            free: if logged == WorkerState::Online && refusal.is_none() { unreserved } else { Resources::default() },
+        }
+    }
+
+    pub fn total(&self) -> Resources {
+        self.worker.capabilities.resources()
+    }
+
+    fn body(&self) -> MachineBody {
+        let [total, held, free] = [self.total(), self.held, self.free].map(ResourcesBody::of);
+        MachineBody {
+            id: self.worker.id.to_string(),
+            name: self.worker.capabilities.name().map(str::to_owned),
+            state: self.state,
+            gpu_model: self.worker.capabilities.gpu_model.clone(),
+            usage: Usage { total, held, free },
+        }
+    }
+}
+
+/// Why the worker takes no job of any type, if that is so.
+fn refusal(worker: &Worker, heard: &LastHeartbeat) -> Option<&'static str> {
+    if heard.paused {
+        return Some("paused");
+    }
+    let mut reason = None;
+    for kind in &worker.capabilities.job_types {
+        reason = Some(heard.unavailable.iter().find(|it| it.kind == *kind)?.reason());
+    }
+    reason
+}
