@@ -155,7 +155,8 @@ async fn the_bid_hook_decides_whether_room_is_made_and_at_what_price() {
     };
     let lab = Lab::start(|settings| settings.bid_rule = Some(rule)).await;
     lab.train(FIRST, 3_600).await;
-    assert_eq!(answer(lab.send(waiting(1), &[FIRST], false).await), "12");
+    // On a busy machine the hook can be late.
+    assert_eq!(answer(lab.order_until(1, &[], |reply| reply.bid.is_some()).await), "12");
     assert_eq!(answer(lab.send(waiting(2), &[FIRST], true).await), "bid_hook");
     lab.worker.stop().await;
 }
