@@ -94,3 +94,23 @@ async fn a_run_whose_deadline_passes_in_an_outage_pays_only_for_the_time_before_
     let job = cluster.until_ended("t", secs(60)).await.remove(0);
     assert!(job["state"] == "failed" && job["used_ms"].as_u64().unwrap_or(0) <= before_ms, "{before_ms} ms: {job}");
 }
+
+/// The server has as many slots as both PCs together.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_job_waits_for_a_busy_worker_rather_than_pay_a_hundred_times_as_much"]
+async fn a_batch_waits_for_admitted_workers_rather_than_pay_a_trusted_one_twenty_times_as_much() {
+    let mut cluster = Cluster::start(1, 0).await;
+    let pcs = cluster.strangers(2, &by_the_hour(1, "sleep 2")).await;
+    let server = by_the_hour(20, "sleep 2").replace("max_parallel_jobs = 2", "max_parallel_jobs = 4");
+    cluster.trusted(1, &server).await;
+    cluster.administer(&["worker", "admission", "closed"]);
+    let bill = async |tag, fields| -> u64 {
+        cluster.run_batch(tag, 24, fields).await.iter().map(|job| amount(job, "owed")).sum()
+    };
+
+    let first = bill("first", json!({"policy": "lowest_cost"})).await;
+    let second = bill("second", json!({"policy": "lowest_cost"})).await;
+    let best = bill("best", json!({"requirements": {"workers": {"only": pcs}}})).await;
+    println!("the bills are {first} and {second}, and {best} on the PCs alone");
+    assert!(first.max(second) <= best * 3 / 2);
+}
