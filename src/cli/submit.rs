@@ -8,6 +8,7 @@ pub(super) mod help;
 pub(crate) mod input_uri;
 mod keys;
 pub(crate) mod labels;
+mod limit;
 pub(crate) mod outcome;
 mod parents;
 mod resume;
@@ -225,6 +226,7 @@ impl JobArgs {
         set("save_every_secs", self.resume.save_every.map(Value::from));
         set("save_grace_secs", self.resume.save_grace.map(Value::from));
         set("resumable", self.resume.not_resumable.then_some(Value::Bool(false)));
+        set("preemptible", self.resume.preemptible.then_some(Value::Bool(true)));
         set("deadline", self.deadline.as_deref().map(|text| time_ahead(text).into()));
         set("timeout_secs", self.timeout_secs.map(Value::from));
         set("disconnect_grace_secs", self.disconnect_grace_secs.map(Value::from));

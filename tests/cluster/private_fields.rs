@@ -45,7 +45,7 @@ const PUBLIC: &str = "
     requirements.required_frameworks requirements.workers.except requirements.workers.only requirements.workers.trusted
     resources.accept_undeclared resources.cpus resources.gpu_model resources.gpus resources.min_compute_capability
     resources.min_cuda resources.ram_mb
-    resume_from.sha256 resume_from.size resumable run.command run.project ssh
+    preemptible resume_from.sha256 resume_from.size resumable run.command run.project ssh
     retry.exit_is_final retry.initial_delay_ms retry.max_attempts retry.max_delay_ms retry.multiplier
     shared.name shared.output_of shared.outputs_of shared.sha256 shared.size shared.unpack
     weights.distance weights.load weights.price weights.reputation weights.time";

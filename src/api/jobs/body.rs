@@ -181,6 +181,10 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     resumable: Option<bool>,
+    /// Present if the job may pass its client's limit, and gives way to the jobs of others.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    preemptible: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     run: Option<RunDto>,
@@ -388,6 +392,7 @@ impl JobBody {
             save_every_secs: spec.save_every_secs(),
             save_grace_secs: spec.save_grace_secs(),
             resumable: (!spec.is_resumable()).then_some(false),
+            preemptible: spec.is_preemptible().then_some(true),
             run: spec.run_labels().map(RunDto::of),
             ssh: spec.ssh().map(ciro_domain::ssh::Ssh::as_str),
             keep_warm_secs: spec.keep_warm_secs(),

@@ -15,7 +15,7 @@ const TOPICS: [(&str, &str); 13] = [
     ),
     ("Price and payment", "max-price max-price-factor metered settlement confirmation client-address"),
     ("Time and retries", "timeout deadline priority max-attempts exit-is-final disconnect-grace"),
-    ("Checkpoints", "save-every save-grace not-resumable resume-from"),
+    ("Checkpoints", "save-every save-grace not-resumable preemptible resume-from"),
     ("SSH", "ssh allow-ssh"),
     ("Checks of results", "check max-wrong check-budget check-with deliver-unchecked redundancy"),
     ("Pipelines", "after input-of output-of outputs-of allow-failed-parents"),

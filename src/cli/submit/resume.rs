@@ -52,6 +52,10 @@ pub struct Args {
     /// Once the job has a checkpoint, end it when its worker is lost or stops. For programs that do not load their state
     #[arg(long)]
     pub not_resumable: bool,
+    /// Let the job pass your limit of GPUs and CPUs. When others need the room, it is saved and stopped, and continues
+    /// later. The program must load its state
+    #[arg(long)]
+    pub preemptible: bool,
     /// Start from the checkpoint of this job. Without --type, --image or --spec, also with its command and files
     #[arg(long, value_name = "ID")]
     resume_from: Option<String>,

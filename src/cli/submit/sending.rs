@@ -11,7 +11,7 @@ use super::outcome::{self, Outcome};
 use super::sender::{Item, Sender};
 use super::submission_log::{self, SubmissionLog};
 use super::unfinished::Unfinished;
-use super::{AT_ONCE, JobArgs, labels};
+use super::{AT_ONCE, JobArgs, labels, limit};
 use crate::connection::client::Client;
 use crate::error::{Failure, Kind};
 use crate::jobs::awaited_end::AwaitedEnd;
@@ -43,6 +43,8 @@ pub(super) async fn submit(
         let (mut keys, labels) = (Keys::new(log.key(), sources.len().max(1)), labels::of(&sources, &args.named()));
         if args.idempotency_key.is_some() {
             keys.follow_earlier(&sources, &args.named(), client).await?;
+        } else if !attachments.is_empty() || sources.iter().any(|it| !matches!(it, Source::Given { .. })) {
+            limit::check(&spec, client).await?;
         }
         for attachment in &attachments {
             attachment.upload(client, true).await?;

@@ -127,6 +127,7 @@ fn work_options(random: &mut Random) -> Value {
         "save_grace_secs": random.value(1..999),
         "resume_from": {"sha256": random.digest(), "size": random.value(0..999)},
         "resumable": random.flag(),
+        "preemptible": random.flag(),
         "ssh": random.one_of([json!("allowed"), json!("required")]),
         "run": {"project": random.value("[a-zé /]{1,20}"), "command": random.value("[a-z \n]{1,20}")},
         "keep_warm_secs": random.value(1..999),
