@@ -79,7 +79,7 @@ async fn a_large_job_says_what_it_waits_for_and_is_not_overtaken() {
     assert_eq!(cluster.cli(0, &["job", "result", &unreserved]), "GPU-b\n");
 
     let large = submit(&cluster, "0", &["--gpus", "2", "--gpu-model", "rtx 4090"]);
-    until_explained(&cluster, &large, "other jobs have reserved").await;
+    until_explained(&cluster, &large, "No suitable worker has 2 free GPUs, and this job is next").await;
     let later = submit(&cluster, "0", &["--gpus", "1"]);
     until_explained(&cluster, &large, "is set aside for it").await;
     // A cancelled job leaves its lock behind.

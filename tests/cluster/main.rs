@@ -34,6 +34,7 @@ mod events;
 mod executors;
 mod explain;
 mod failover;
+mod fair_shares;
 mod files;
 mod files_bucket;
 mod files_copies;

@@ -16,6 +16,9 @@ mod bids;
 mod candidates;
 mod chain;
 pub(super) mod coverage;
+mod limit;
+mod names;
+mod occupancy;
 mod parents;
 pub(super) mod price_wait;
 mod reasons;
@@ -45,6 +48,7 @@ use ciro_domain::queue_position::QueuePosition;
 use ciro_domain::unplaced::UnplacedRound;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
+use occupancy::Occupancy;
 use price_wait::PriceWait;
 use reasons::Reason;
 pub use reasons::{Reasons, low_balance, price_wait_of};
@@ -67,8 +71,8 @@ pub struct Explanation {
     state: &'static str,
     attempt: u32,
     /// A stable code: awaits_jobs, awaits_chain, awaits_check, worker_silent, no_workers, waiting_for_retry,
-    /// no_worker_fits, no_worker_available, waiting_for_resources, price_too_low, awaits_cheaper_worker, balance_low,
-    /// in_auction, assigned, running, completed, failed, cancelled.
+    /// no_worker_fits, no_worker_available, waiting_for_resources, waiting_for_limit, price_too_low,
+    /// awaits_cheaper_worker, balance_low, in_auction, assigned, running, completed, failed, cancelled.
     reason: &'static str,
     /// With the reason awaits_check: why that check waits, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,6 +96,8 @@ pub struct Explanation {
     workers: Vec<WorkerFit>,
     /// Number of known workers that are not listed.
     workers_omitted: usize,
+    /// By id, the names of the workers in this answer, as far as they have one.
+    worker_names: BTreeMap<String, String>,
     /// The price that the job offers, and the price that would suffice.
     price: Option<PriceBody>,
     /// The bids of the last round in which the job was not assigned. Only the leader knows them.
@@ -140,18 +146,16 @@ pub struct Explanation {
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    let explanation = as_json(&api, id).await;
-    match explanation {
+    let mut explanation = match as_json(&api, id).await {
         Err(problem) if problem.code == Code::UnknownJob => {
             let (old, _) = read_any_job(&api, id, |state, _| JobView::of(state, None, id, clock::now())).await?;
-            respond::json(&explain(&old.ok_or(problem)?, &api.context))
+            serde_json::json!(explain(&old.ok_or(problem)?, &api.context))
         }
-        explanation => {
-            let mut explanation = explanation?;
-            ask_workers::add_answers(&api.context, id, &mut explanation).await;
-            respond::json(&explanation)
-        }
-    }
+        explanation => explanation?,
+    };
+    ask_workers::add_answers(&api.context, id, &mut explanation).await;
+    api.client().read(|state| names::add(state, &mut explanation));
+    respond::json(&explanation)
 }
 
 /// The leader's explanation if it gives one, and otherwise this node's.
@@ -201,8 +205,11 @@ struct JobView {
     module: Option<Digest>,
     /// The size of an output that is being copied from its worker.
     copied: Option<u64>,
-    /// See [`room::shortage`].
-    shortage: Option<String>,
+    /// See [`room::is_short`].
+    lacks_room: bool,
+    occupancy: Occupancy,
+    /// See [`limit::sentence`].
+    limit_wait: Option<String>,
     low_balance: Option<String>,
     /// See [`coverage::of_bid`].
     coverage: &'static str,
@@ -225,15 +232,20 @@ impl JobView {
         let known = |worker: &Arc<_>| (Arc::clone(worker), state.worker_state(worker));
         let on_market =
             matches!(phase, Phase::Open | Phase::AwaitsVotes | Phase::Disconnected) && job.next_attempt_at <= now;
+        let limit_wait = (on_market && job.needs_run()).then(|| limit::sentence(state, &job)).flatten();
+        let is_offered = on_market && limit_wait.is_none();
+        let needs_workers = pending || job.needs_run();
         Some(Self {
-            workers: if pending || job.needs_run() { state.workers().map(known).collect() } else { vec![] },
-            place: on_market.then(|| state.queue_position(&job, now)),
+            workers: if needs_workers { state.workers().map(known).collect() } else { vec![] },
+            place: is_offered.then(|| state.queue_position(&job, now)),
             open: state.open_count(),
             awaited: (phase == Phase::AwaitsParents).then(|| parents::awaited(state, &job)),
             chain: (phase == Phase::AwaitsChain).then(|| chain::why(state, chain, &job, now)),
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
             copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
-            shortage: on_market.then(|| room::shortage(state, &job)).flatten(),
+            lacks_room: on_market && room::is_short(state, &job),
+            occupancy: if needs_workers { Occupancy::of(state, &job, is_offered, now) } else { Occupancy::default() },
+            limit_wait,
             low_balance: low_balance(state, &job),
             coverage: if on_market && job.spec.max_price.is_some() { coverage::of_bid(state, &job) } else { "" },
             check: CheckBody::of(state, &job),
@@ -252,31 +264,29 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     let (pending, wanting) = (lacks_worker(job.phase(*now)), job.needs_run());
     let leads = ask_leader::leads(&context.client);
     let live = |worker| live(context, leads, worker);
-    let crowd = Candidates::of(job, &glance.workers, &context.heartbeats, &glance.places, live);
+    let mut crowd = Candidates::of(job, &glance.workers, &context.heartbeats, &glance.places, live);
+    crowd.add_occupancy(job, &glance.occupancy, &context.heartbeats);
     let unjudged = if wanting && !leads { candidates::unjudged(job) } else { vec![] };
     let heard = bids::heard(context, job).filter(|_| pending && leads);
     let (reason, mut detail) = why_pending(glance, &crowd, heard.as_ref()).unwrap_or_else(|| why(job));
+    let about_room = about_room(glance, context, reason, leads);
+    let has_room = about_room.is_none();
+    detail = about_room.unwrap_or(detail);
     detail.extend(glance.module.map(named_module_note));
-    let refused =
-        (leads && reason == "in_auction").then(|| refusals::note(context, job, heard.as_ref(), &glance.workers));
+    let awaits_bids = reason == "in_auction" && has_room;
+    let refused = (leads && awaits_bids).then(|| refusals::note(context, job, heard.as_ref(), &glance.workers));
     if !unjudged.is_empty() && place.is_some() {
         let _ = write!(detail, "; more is known only to the leader ({}), which does not answer", unjudged.join(", "));
     } else if let Some(refused) = refused.flatten() {
         let _ = write!(detail, "; {refused}");
-    } else if reason == "in_auction" {
+    } else if awaits_bids {
         detail.push_str("; the job waits for bids, or for a worker with free capacity");
     }
     if pending {
-        detail.push_str(&room::notes(job, context.lost_bids.set_aside_for(job.id).filter(|_| leads)));
+        let is_told = leads && context.lost_bids.preempting_for(job.id).is_none();
+        detail.push_str(&room::notes(job, context.lost_bids.set_aside_for(job.id).filter(|_| is_told)));
     }
     detail.push_str(&notes_on_runs(glance));
-    if job.spec.check().is_some_and(|check| check.judge.is_some())
-        && job.history.iter().any(|line| line.cause == Cause::Rejected)
-    {
-        detail.push_str(
-            "; if the judge prints more than its verdict, the check fails with no_verdict, which rejects too",
-        );
-    }
     let changes = if pending && crowd.fitting == 0 { relaxations::find(&glance.workers, live, job) } else { vec![] };
     let told = if wanting { crowd.told } else { vec![] };
     Explanation {
@@ -293,6 +303,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         next_attempt_at: pending.then(|| json_format::time(job.next_attempt_at.max(job.submitted_at))),
         workers_omitted: if wanting { glance.workers.len().saturating_sub(told.len()) } else { 0 },
         workers: told,
+        worker_names: BTreeMap::new(),
         price: pending.then(|| PriceBody::of(job, heard.as_ref(), *now)),
         last_round: heard.as_ref().map(|round| RoundBody::of(job, round, &glance.workers)),
         ask_node: context.client.summary().leader.filter(|_| !unjudged.is_empty()).map(|leader| leader.to_string()),
@@ -313,6 +324,17 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     }
 }
 
+/// The sentence for a job that is offered to workers, if other jobs use all room for it.
+fn about_room(glance: &JobView, context: &Context, reason: &str, leads: bool) -> Option<String> {
+    if !["waiting_for_resources", "in_auction"].contains(&reason) {
+        return None;
+    }
+    match context.lost_bids.preempting_for(glance.job.id).filter(|_| leads) {
+        Some(worker) => Some(room::being_made(worker)),
+        None => room::sentence(&glance.occupancy, &glance.job, &glance.workers, &context.heartbeats),
+    }
+}
+
 /// Whether the job has neither a run in force nor a result.
 fn lacks_worker(phase: Phase) -> bool {
     phase.awaits_result() && phase != Phase::Active
@@ -322,12 +344,13 @@ fn lacks_worker(phase: Phase) -> bool {
 fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRound>) -> Option<(&'static str, String)> {
     let (job, now) = (&glance.job, glance.now);
     let (price_wait, about_price) = heard.and_then(|round| bids::price_wait(job, round, now)).unzip();
-    let reason = Reason::of(job, now, price_wait, glance.low_balance.is_some())?;
-    let (offer, about_offer) = reasons::offer(job, crowd, glance.shortage.clone());
+    let reason = Reason::of(job, now, price_wait, glance.low_balance.is_some(), glance.limit_wait.is_some())?;
+    let (offer, about_offer) = reasons::offer(job, crowd, glance.lacks_room);
     let detail = match reason {
         Reason::AwaitsJobs => glance.awaited.as_ref()?.detail.clone(),
         Reason::AwaitsChain => glance.chain.clone()?,
         Reason::AwaitsCheck => glance.awaited_check.clone()?,
+        Reason::Limit => glance.limit_wait.clone()?,
         Reason::BalanceLow => glance.low_balance.clone()?,
         Reason::Price(PriceWait::TooLow) => about_price? + glance.coverage,
         Reason::Price(PriceWait::ForCheaperWorker) => about_price?,
@@ -347,6 +370,14 @@ fn notes_on_runs(glance: &JobView) -> String {
         let _ = write!(notes, "; a run has ended, and its output of {size} bytes is being copied: see GET /health");
     }
     notes.extend(glance.trust_note.iter().chain(&glance.job.checkpoint_warnings()).map(|note| format!("; {note}")));
+    let job = &glance.job;
+    if job.spec.check().is_some_and(|check| check.judge.is_some())
+        && job.history.iter().any(|line| line.cause == Cause::Rejected)
+    {
+        notes.push_str(
+            "; if the judge prints more than its verdict, the check fails with no_verdict, which rejects too",
+        );
+    }
     notes
 }
 

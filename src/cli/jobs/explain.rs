@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::cluster::share;
+use crate::connection::client::Client;
 use crate::error::Failure;
 use crate::money::amounts;
 use crate::terminal::output::{self, at, cell, counted};
@@ -40,10 +42,27 @@ const BIDS: &[(&str, &str)] = &[("worker", "worker_id"), ("price", "price"), ("w
 const BILLS: &[(&str, &str)] =
     &[("worker", "worker_id"), ("fate", "fate"), ("price", "price"), ("expected bill", "expected_bill")];
 
-const WORKERS: &[(&str, &str)] =
-    &[("worker", "id"), ("state", "state"), ("may bid", "may_bid"), ("free slots", "room"), ("lacks", "lacks")];
+const WORKERS: &[(&str, &str)] = &[
+    ("worker", "id"),
+    ("state", "state"),
+    ("may bid", "may_bid"),
+    ("free slots", "room"),
+    ("lacks", "lacks"),
+    ("name", "name"),
+];
 
-pub(crate) fn show(answer: &Value) -> Result<(), Failure> {
+const WORKERS_WITH_GPUS: &[(&str, &str)] = &[
+    ("worker", "id"),
+    ("state", "state"),
+    ("may bid", "may_bid"),
+    ("held GPUs", "gpus.held"),
+    ("free GPUs", "gpus.free"),
+    ("lacks", "lacks"),
+    ("name", "name"),
+];
+
+pub(crate) async fn show(answer: &Value, client: &Client) -> Result<(), Failure> {
+    let answer = &if screen::is_terminal() { with_names(answer, &answer["worker_names"]) } else { answer.clone() };
     for sentence in sentences(answer) {
         output::paragraph(&if screen::is_terminal() { screen::short_ids(&sentence) } else { sentence })?;
     }
@@ -52,11 +71,48 @@ pub(crate) fn show(answer: &Value) -> Result<(), Failure> {
     table("Runs of this round", items(answer, "runs"), RUNS)?;
     table("Best bids", items(answer, "award.ranking.places"), BILLS)?;
     table("Bids of the last round", items(answer, "last_round.lost"), BIDS)?;
-    let workers: Vec<Value> = items(answer, "workers").iter().map(worker).collect();
-    table("Workers", &workers, WORKERS)?;
+    show_workers(answer)?;
+    if waits_for_other_jobs(answer)
+        && let Some(shares) = share::fetch(client).await
+    {
+        output::line("")?;
+        share::show_holdings(&shares)?;
+    }
+    Ok(())
+}
+
+/// Replaces the ids of workers by their names. A pipe gets the ids, because names need not be unique.
+fn with_names(value: &Value, names: &Value) -> Value {
+    match value {
+        Value::String(text) => names.get(text).unwrap_or(value).clone(),
+        Value::Array(items) => items.iter().map(|item| with_names(item, names)).collect(),
+        Value::Object(fields) => fields.iter().map(|(key, field)| (key.clone(), with_names(field, names))).collect(),
+        _ => value.clone(),
+    }
+}
+
+fn show_workers(answer: &Value) -> Result<(), Failure> {
+    let workers: Vec<Value> = items(answer, "workers").iter().map(|it| worker(it, &answer["worker_names"])).collect();
+    let mut columns =
+        if workers.iter().any(|it| it["gpus"].is_object()) { WORKERS_WITH_GPUS } else { WORKERS }.to_vec();
+    columns.retain(|(_, path)| *path != "name" || workers.iter().any(|it| it["name"].is_string()));
+    table("Workers", &workers, &columns)?;
     match answer["workers_omitted"].as_u64() {
         None | Some(0) => Ok(()),
         Some(more) => output::line(&format!("and {}", counted(more, "other worker"))),
+    }
+}
+
+/// Whether the job waits for its limit, or for the GPUs or other resources that running jobs hold.
+fn waits_for_other_jobs(answer: &Value) -> bool {
+    let lacks_room = |worker: &Value| worker["eligible"] != true || worker["lacks_now"].is_string();
+    let workers = items(answer, "workers");
+    match answer["reason"].as_str() {
+        Some("waiting_for_resources" | "waiting_for_limit") => true,
+        Some("in_auction") => {
+            workers.iter().all(lacks_room) && workers.iter().any(|it| it["gpus"]["held"].as_u64() > Some(0))
+        }
+        _ => false,
     }
 }
 
@@ -81,6 +137,9 @@ pub(crate) fn reason(answer: &Value) -> String {
 fn sentences(answer: &Value) -> Vec<String> {
     let first = format!("Job {} is {}.", cell(&answer["job_id"]), cell(&answer["state"]));
     let changes = items(answer, "changes").iter().map(|change| sentence(&cell(&change["detail"])));
+    // The reason of a job that waits for other jobs has its turn among them.
+    let is_place_needless =
+        waits_for_other_jobs(answer) || (screen::is_terminal() && answer["reason"] == "no_worker_fits");
 
     let told = [
         Some(first),
@@ -88,7 +147,7 @@ fn sentences(answer: &Value) -> Vec<String> {
         award(answer),
         trial(answer),
         left_out(answer),
-        queue_position(answer).filter(|_| answer["reason"] != "no_worker_fits" || !screen::is_terminal()),
+        queue_position(answer).filter(|_| !is_place_needless),
         price(answer).map(|text| amounts::in_text(&text)),
     ];
     told.into_iter().flatten().chain(changes).chain(leader(answer)).collect()
@@ -157,7 +216,7 @@ fn leader(answer: &Value) -> Option<String> {
     Some(format!("Only the leader, node {leader}, knows more: {}.", cell(&answer["unjudged"])))
 }
 
-fn worker(worker: &Value) -> Value {
+fn worker(worker: &Value, names: &Value) -> Value {
     let lack = |lack: &Value| {
         let [requirement, wanted, offered] = ["requirement", "wanted", "offered"].map(|key| cell(&lack[key]));
         if requirement == "ready" || requirement == "own_rules" {
@@ -166,12 +225,15 @@ fn worker(worker: &Value) -> Value {
         format!("{requirement}: needs {wanted}, has {offered}")
     };
     let unknown = (worker["own_answer"] == "not_known").then(|| "not known".to_owned());
-    let lacks: Vec<String> = items(worker, "misfits").iter().map(lack).chain(unknown).collect();
+    let in_use = worker.get("lacks_now").map(cell);
+    let lacks: Vec<String> = items(worker, "misfits").iter().map(lack).chain(in_use).chain(unknown).collect();
     json!({
         "id": worker["worker_id"],
         "state": worker["state"],
         "may_bid": if worker["eligible"] == true { "yes" } else { "no" },
         "room": worker["room"],
+        "gpus": worker["gpus"],
+        "name": names[worker["worker_id"].as_str().unwrap_or_default()],
         "lacks": if lacks.is_empty() { Value::Null } else { lacks.join("; ").into() },
     })
 }
@@ -216,12 +278,15 @@ mod tests {
 
     #[test]
     fn what_a_worker_lacks_is_in_words() {
-        let told = worker(&json!({
-            "worker_id": "w1", "state": "online", "eligible": false, "room": 2,
-            "misfits": [{"requirement": "min_ram_gb", "wanted": "64000 MB", "offered": "32000 MB"}],
-        }));
+        let told = worker(
+            &json!({
+                "worker_id": "w1", "state": "online", "eligible": false, "room": 2,
+                "misfits": [{"requirement": "min_ram_gb", "wanted": "64000 MB", "offered": "32000 MB"}],
+            }),
+            &Value::Null,
+        );
         assert_eq!(told["lacks"], "min_ram_gb: needs 64000 MB, has 32000 MB");
         assert_eq!((&told["may_bid"], &told["room"]), (&json!("no"), &json!(2)));
-        assert_eq!(worker(&json!({"eligible": true, "misfits": []}))["lacks"], Value::Null);
+        assert_eq!(worker(&json!({"eligible": true, "misfits": []}), &Value::Null)["lacks"], Value::Null);
     }
 }

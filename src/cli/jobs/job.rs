@@ -241,7 +241,7 @@ pub async fn run(mut command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;
-            if remote.json { output::json(&answer) } else { explain::show(&answer) }
+            if remote.json { output::json(&answer) } else { explain::show(&answer, &client).await }
         }
         Command::VerifyAward { id } => award::verify(&client, &id, remote).await,
         Command::Receipt { id } => receipt::fetch(&client, &id).await,

@@ -12,7 +12,9 @@ use ciro_domain::{Job, Worker, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use super::occupancy::Occupancy;
 use crate::Context;
+use crate::fair_shares::machines::Machine;
 
 /// Workers that are described, beginning with those that miss the fewest requirements. The answer says how many were
 /// left out.
@@ -31,11 +33,28 @@ pub struct WorkerFit {
     /// Free slots according to the worker's last heartbeat; null if this node received none.
     room: Option<u32>,
     misfits: Vec<MisfitBody>,
+    /// The first thing that the job needs and other jobs use on this worker, such as "2 free GPUs".
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    lacks_now: Option<String>,
+    /// Only for a worker with GPUs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    gpus: Option<GpusBody>,
     /// Only for the few eligible workers that were asked. One that skips the job has the misfit own_rules, whose `wanted`
     /// is the code from its status. not_known: it is older than version 0.4.0, or has not answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, pattern = "^(bids|skips|not_known)$")]
     own_answer: Option<&'static str>,
+}
+
+#[derive(Serialize, ToSchema)]
+#[schema(as = GpuUsage)]
+struct GpusBody {
+    total: u32,
+    held: u32,
+    /// The GPUs that a job could get now.
+    free: u32,
 }
 
 /// A requirement that the worker does not meet.
@@ -66,6 +85,8 @@ pub struct Candidates {
     /// Why no worker fits, if none does.
     pub cause: Option<String>,
     pub told: Vec<WorkerFit>,
+    /// The workers of `told`.
+    shown: Vec<RankedWorker>,
 }
 
 impl Candidates {
@@ -111,11 +132,23 @@ impl Candidates {
 
         // Descriptions are only made for the workers that are shown.
         let told = seen.into_iter().take(WORKERS_MAX);
+        crowd.shown = told.clone().map(|(_, worker, state, ..)| (Arc::clone(worker), state)).collect();
         let fit = |(_, worker, state, live, room): (usize, &Arc<Worker>, _, _, _)| {
             WorkerFit::of(job, worker, state, (live, room), unavailable(worker).filter(|_| is_present(state)), places)
         };
         crowd.told = told.map(fit).collect();
         crowd
+    }
+
+    /// Adds to the described workers what other jobs use of them.
+    pub fn add_occupancy(&mut self, job: &Job, occupancy: &Occupancy, heartbeats: &Heartbeats) {
+        for (fit, (worker, state)) in self.told.iter_mut().zip(&self.shown) {
+            let machine =
+                Machine::new(worker, *state, occupancy.unreserved(worker), heartbeats.get(worker.id).as_ref());
+            let gpus = GpusBody { total: machine.total().gpus, held: machine.held.gpus, free: machine.free.gpus };
+            fit.gpus = (gpus.total > 0).then_some(gpus);
+            fit.lacks_now = occupancy.lack(job, worker, *state);
+        }
     }
 }
 
@@ -182,6 +215,8 @@ impl WorkerFit {
             eligible: takes(state) && lacks.is_empty(),
             room,
             misfits: lacks,
+            lacks_now: None,
+            gpus: None,
             own_answer: None,
         }
     }

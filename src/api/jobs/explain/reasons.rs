@@ -10,6 +10,7 @@ use ciro_domain::ledger::{Balance, Shortage};
 use ciro_domain::matching::{Class, class};
 use ciro_domain::phase::Phase;
 use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::shares::LimitWaits;
 use ciro_domain::{Job, State, Timestamp};
 
 use super::candidates::{Candidates, RankedWorker, live};
@@ -25,6 +26,7 @@ pub(super) enum Reason {
     AwaitsJobs,
     AwaitsChain,
     AwaitsCheck,
+    Limit,
     BalanceLow,
     Price(PriceWait),
     WorkerSilent,
@@ -45,7 +47,14 @@ pub(super) enum Offer {
 
 impl Reason {
     /// `None` unless the job is pending. `price_wait` follows from its last bids, and `is_short` from its balance.
-    pub fn of(job: &Job, now: Timestamp, price_wait: Option<PriceWait>, is_short: bool) -> Option<Self> {
+    /// `is_limited` says whether it waits for its client's limit.
+    pub fn of(
+        job: &Job,
+        now: Timestamp,
+        price_wait: Option<PriceWait>,
+        is_short: bool,
+        is_limited: bool,
+    ) -> Option<Self> {
         let is_due = job.next_attempt_at <= now;
         Some(match job.phase(now) {
             Phase::Active | Phase::Ended(_) => return None,
@@ -53,6 +62,7 @@ impl Reason {
             Phase::AwaitsParents => Self::AwaitsJobs,
             Phase::AwaitsChain => Self::AwaitsChain,
             Phase::Delayed => Self::WaitingForRetry,
+            Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && is_limited => Self::Limit,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && is_short => Self::BalanceLow,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && let Some(wait) = price_wait => {
                 Self::Price(wait)
@@ -69,6 +79,7 @@ impl Reason {
             Self::AwaitsJobs => "awaits_jobs",
             Self::AwaitsChain => "awaits_chain",
             Self::AwaitsCheck => "awaits_check",
+            Self::Limit => "waiting_for_limit",
             Self::BalanceLow => "balance_low",
             Self::Price(PriceWait::TooLow) => "price_too_low",
             Self::Price(PriceWait::ForCheaperWorker) => "awaits_cheaper_worker",
@@ -94,17 +105,28 @@ pub struct Reasons<'a> {
     /// `None` until a job needs them.
     workers: Option<Vec<RankedWorker>>,
     by_class: HashMap<Class, Offer>,
+    limit_waits: LimitWaits,
 }
 
 impl<'a> Reasons<'a> {
     pub fn new(context: &'a Context, state: &'a State, too_low: &'a PriceWaits) -> Self {
-        Self { context, state, too_low, now: clock::now().max(state.now()), workers: None, by_class: HashMap::new() }
+        let now = clock::now().max(state.now());
+        Self {
+            context,
+            state,
+            too_low,
+            now,
+            workers: None,
+            by_class: HashMap::new(),
+            limit_waits: LimitWaits::default(),
+        }
     }
 
     /// `None` unless the job is pending.
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
         let is_short = self.state.shortage(job).is_some();
-        Reason::of(job, self.now, self.too_low.get(&job.id).copied(), is_short)?.code(|| self.of_class(job))
+        let is_limited = job.needs_run() && self.limit_waits.of(self.state, job).is_some();
+        Reason::of(job, self.now, self.too_low.get(&job.id).copied(), is_short, is_limited)?.code(|| self.of_class(job))
     }
 
     /// The reason of the check that a held job waits for.
@@ -121,7 +143,7 @@ impl<'a> Reasons<'a> {
             let crowd = Candidates::of(job, workers, &context.heartbeats, &state.places(), |worker| {
                 live(context, leads, worker)
             });
-            self.by_class.insert(class, offer(job, &crowd, room::shortage(state, job)).0);
+            self.by_class.insert(class, offer(job, &crowd, room::is_short(state, job)).0);
         }
         self.by_class.get(&class).copied()
     }
@@ -156,8 +178,8 @@ pub(super) fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
     ))
 }
 
-/// `shortage` is that of [`room::shortage`].
-pub(super) fn offer(job: &Job, workers: &Candidates, shortage: Option<String>) -> (Offer, String) {
+/// `lacks_room` is that of [`room::is_short`].
+pub(super) fn offer(job: &Job, workers: &Candidates, lacks_room: bool) -> (Offer, String) {
     let Candidates { known, fitting, eligible, paused, not_ready, .. } = *workers;
     if known == 0 {
         return (Offer::NoWorkers, "no worker is registered".to_owned());
@@ -188,8 +210,8 @@ pub(super) fn offer(job: &Job, workers: &Candidates, shortage: Option<String>) -
             format!("the job needs {asked} workers at the same time, but only {eligible} of {known} can run it now");
         return (Offer::NoWorkerAvailable, detail);
     }
-    if let Some(shortage) = shortage {
-        return (Offer::WaitingForResources, shortage);
+    if lacks_room {
+        return (Offer::WaitingForResources, "other jobs have reserved the resources that this job needs".to_owned());
     }
     (Offer::InAuction, format!("{eligible} of {all} may bid"))
 }

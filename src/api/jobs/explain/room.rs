@@ -1,26 +1,81 @@
-//! Why a job waits although workers meet its requirements: for reserved resources, or for a long timeout.
+//! Why a job waits although workers meet its requirements: other jobs use their resources, or its timeout is long.
+//!
+//! No sentence promises a time, since later jobs of other clients can overtake this one.
 
+use ciro_base::soft_state::Heartbeats;
 use ciro_domain::job::DAY_SECS;
 use ciro_domain::matching::may_win;
+use ciro_domain::plural::counted_as;
+use ciro_domain::queue_position::QueuePosition;
+use ciro_domain::worker::WorkerState;
 use ciro_domain::{Job, State, Worker, WorkerId};
 
-use super::candidates::takes;
+use super::candidates::{RankedWorker, takes};
+use super::occupancy::Occupancy;
 
-/// Describes the wait if other jobs have reserved the resources on every suitable worker.
-pub fn shortage(state: &State, job: &Job) -> Option<String> {
-    let wanted = job.spec.resources()?;
+/// Whether other jobs have reserved the job's resources on every suitable worker.
+pub fn is_short(state: &State, job: &Job) -> bool {
+    let Some(wanted) = job.spec.resources() else { return false };
     let suits = |worker: &Worker| takes(state.worker_state(worker)) && may_win(&job.spec, worker, None);
-    let free: Vec<_> = state.workers().filter(|it| suits(it)).map(|it| (it.id, state.free_resources(it))).collect();
-    let (worker, nearest) = free.iter().min_by_key(|(_, free)| {
-        let lacking = wanted.minus(*free);
-        (lacking.gpus, lacking.ram_mb, lacking.millicpus)
+    let mut suitable = state.workers().filter(|it| suits(it)).peekable();
+    suitable.peek().is_some() && !suitable.any(|it| state.free_resources(it).covers(wanted))
+}
+
+/// Says what a job with a claim waits for, unless a worker that takes it has room now.
+pub fn sentence(occupancy: &Occupancy, job: &Job, workers: &[RankedWorker], heartbeats: &Heartbeats) -> Option<String> {
+    let turn = occupancy.turn?;
+    let is_usable = |(worker, state): &&RankedWorker| {
+        takes(*state)
+            && may_win(&job.spec, worker, None)
+            && !job.has_worker(worker.id)
+            && heartbeats.unavailable(worker.id, |it| it.covers(&job.spec)).is_none()
+    };
+    let usable: Vec<&RankedWorker> = workers.iter().filter(is_usable).collect();
+    let (nearest, state) = usable.iter().min_by_key(|(worker, state)| {
+        let lacking = occupancy.lacking(job, worker);
+        (lacking.gpus, lacking.millicpus, lacking.ram_mb, *state == WorkerState::Busy)
     })?;
-    (!nearest.covers(wanted)).then(|| {
-        format!(
-            "the job needs {wanted}; other jobs have reserved a part of that on every worker that has it, and the \
-             nearest is {worker} with {nearest} free"
-        )
-    })
+    let lack = occupancy.lack(job, nearest, *state)?;
+    let gpus = job.spec.claim()?.gpus;
+    let cause = if gpus == 0 {
+        format!("no worker has room for this job: the nearest one lacks {lack}")
+    } else if occupancy.lacking(job, nearest).gpus == 0 {
+        format!("a worker has the {} for this job, but lacks {lack}", if gpus == 1 { "GPU" } else { "GPUs" })
+    } else if usable.iter().any(|(worker, _)| occupancy.unreserved(worker).gpus > 0) {
+        format!("no suitable worker has {lack}")
+    } else {
+        let present = workers.iter().filter(|(_, state)| *state != WorkerState::Offline);
+        all_in_use(count_gpus(usable.iter().copied()), count_gpus(present))
+    };
+    Some(format!("{cause}, and {}", describe(turn)))
+}
+
+fn count_gpus<'a>(workers: impl Iterator<Item = &'a RankedWorker>) -> u64 {
+    workers.map(|(worker, _)| u64::from(worker.capabilities.gpu_count)).sum()
+}
+
+fn all_in_use(usable: u64, in_cluster: u64) -> String {
+    let which = if usable < in_cluster { " that could run this job now" } else { "" };
+    match usable {
+        1 => format!("the only GPU{which} is in use"),
+        2 => format!("both GPUs{which} are in use"),
+        _ => format!("all {usable} GPUs{which} are in use"),
+    }
+}
+
+fn describe(QueuePosition { ahead, exact }: QueuePosition) -> String {
+    let jobs = counted_as(ahead, "job is", "jobs are");
+    match (ahead, exact) {
+        (0, true) => "this job is next".to_owned(),
+        (0, false) => "this job waits for its turn".to_owned(),
+        (_, true) => format!("{jobs} ahead of this one"),
+        (_, false) => format!("at least {jobs} ahead of this one"),
+    }
+}
+
+/// Only the leader knows that worker.
+pub fn being_made(worker: WorkerId) -> String {
+    format!("preemptible jobs on worker {worker} are saving their work, to make room for this job")
 }
 
 /// Further clauses for the explanation of a pending job. `set_aside` is known only to the leader.
