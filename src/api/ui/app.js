@@ -29,6 +29,7 @@ import {
   submitted,
 } from "./parts.js";
 import { searchPage } from "./search.js";
+import { sharesPage } from "./shares.js";
 import { statementPage } from "./statement.js";
 import { submitPage } from "./submit.js";
 import { walletPage } from "./wallet.js";
@@ -49,6 +50,7 @@ const SECTIONS = [
   { path: "statement", name: "Statement", rights: ["read", "submit"], page: statementPage },
   { path: "wallet", name: "Deposits", rights: ["read", "submit"], page: walletPage },
   { path: "submit", name: "Submit", rights: ["submit"], page: submitPage },
+  { path: "shares", name: "Shares", rights: ["read", "submit"], page: sharesPage },
   { path: "workers", name: "Workers", rights: ["read"], page: workersPage, one: workerPage },
   { path: "cluster", name: "Cluster", rights: ["read"], page: clusterPage },
   { path: "connections", name: "Connections", rights: ["read"], page: connectionsPage },

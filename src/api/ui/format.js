@@ -110,6 +110,7 @@ const REASONS = {
   parent_failed: "a job before it has failed",
   no_worker_available: "no worker is available",
   in_auction: "waits for a free worker",
+  waiting_for_limit: "waits for its client's limit",
   price_too_low: "the price is too low",
   awaits_cheaper_worker: "waits for a cheaper worker",
   balance_low: "the balance is too low",

@@ -1,30 +1,16 @@
 // The market of one job: what workers lack while it waits, and who bid what when it was awarded.
 
 import { amount } from "./amounts.js";
-import { can, get } from "./api.js";
 import { h } from "./dom.js";
 import { duration, isStuck, sentence, several, words } from "./format.js";
-import { bar, card, foreign, namedLink, note, state, table } from "./parts.js";
+import { bar, card, foreign, link, namedLink, note, state, table } from "./parts.js";
 
-/** Each refresh of a page asks for at most so many names. */
-const NAMES_PER_REFRESH = 10;
-/** @type {Map<string, Maybe<string>>} */
+/** @type {Map<string, string>} */
 const workerNames = new Map();
 
-/**
- * Looks up the names of the workers that an explanation mentions, once for each.
- * @param {Api["Explanation"]} why
- */
-export async function loadWorkerNames({ attempts, workers, award }) {
-  if (!can("read")) return;
-  const ids = new Set(
-    [...attempts, ...workers, ...(award?.ranking?.places ?? award?.evidence?.offers ?? [])].flatMap(
-      (it) => it.worker_id ?? [],
-    ),
-  );
-  const unknown = [...ids].filter((id) => !workerNames.has(id)).slice(0, NAMES_PER_REFRESH);
-  const pages = await Promise.all(unknown.map((search) => get("/workers", { search, state: "all" })));
-  unknown.forEach((id, index) => workerNames.set(id, pages[index]?.workers.find((it) => it.id === id)?.name));
+/** @param {Api["Explanation"]} why */
+export function noteWorkerNames({ worker_names }) {
+  for (const [id, name] of Object.entries(worker_names)) workerNames.set(id, name);
 }
 
 /** @param {Maybe<string>} id */
@@ -44,15 +30,22 @@ export function waiting({
   if (reason === "awaits_jobs" || reason === "awaits_check") return null;
   const lack = (/** @type {Api["Misfit"]} */ { requirement, wanted, offered }) =>
     h("div", {}, h("b", {}, words(requirement)), ": needs ", foreign(wanted), "; has ", foreign(offered || "none"));
+  const lacks = (/** @type {Api["WorkerFit"]} */ { misfits, lacks_now, eligible }) =>
+    misfits.length || lacks_now
+      ? [misfits.map(lack), lacks_now && h("div", {}, lacks_now)]
+      : eligible && reason !== "waiting_for_limit" && h("span.dim", {}, "nothing");
+  /** @type {Column<Api["WorkerFit"]>} */
+  const freeGpus = { name: "Free GPUs", kind: "number", cell: ({ gpus }) => gpus && `${gpus.free} of ${gpus.total}` };
+  const hasGpus = workers.some((worker) => worker.gpus);
+  // The reason of a job that waits for the resources of others has its turn among them.
+  const lacksRoom =
+    reason === "waiting_for_resources" || workers.some((it) => it.eligible && it.lacks_now && it.gpus?.held);
   /** @type {Column<Api["WorkerFit"]>[]} */
   const fits = [
     { name: "Worker", cell: (worker) => workerLink(worker.worker_id) },
     { name: "State", cell: (worker) => state(worker.state) },
-    {
-      name: "Lacks",
-      kind: "text",
-      cell: (worker) => (worker.misfits.length ? worker.misfits.map(lack) : h("span.dim", {}, "nothing")),
-    },
+    { name: "Lacks", kind: "text", cell: lacks },
+    ...(hasGpus ? [freeGpus] : []),
     { name: "Free slots", kind: "number.extra", cell: (worker) => worker.room },
   ];
   /** @type {Column<Api["LostBid"]>[]} */
@@ -75,6 +68,7 @@ export function waiting({
       ),
     !!queue_position &&
       !isStuck(reason) &&
+      !lacksRoom &&
       note(
         `${queue_position_exact ? "" : "At least "}${several(queue_position, "job")} ${queue_position === 1 ? "comes" : "come"} before it.`,
       ),
@@ -83,6 +77,7 @@ export function waiting({
       empty: "No worker is registered. Start one with ciro-worker.",
     }),
     workers_omitted > 0 && note(`${several(workers_omitted, "more worker")} lack at least as much.`),
+    (lacksRoom || reason === "waiting_for_limit") && h("p", {}, link("#/shares", "See who holds the workers")),
     !!last_round?.lost.length && [h("h3", {}, "Bids of the last round"), table(bids, last_round.lost)],
   );
 }

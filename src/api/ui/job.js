@@ -18,7 +18,7 @@ import {
 } from "./format.js";
 import { checkCard } from "./job-check.js";
 import { jobLog } from "./job-log.js";
-import { loadWorkerNames, market, waiting, workerLink } from "./job-market.js";
+import { market, noteWorkerNames, waiting, workerLink } from "./job-market.js";
 import { jobOutput } from "./job-output.js";
 import { MAY_CHANGE, jobState, raisedCalls } from "./jobs.js";
 import {
@@ -57,7 +57,7 @@ export function jobPage({ id, query, draw }) {
       get("/jobs/{id}/status", { id }),
       optional(get("/jobs/{id}/pipeline", { id })).then(orNull),
     ]);
-    await loadWorkerNames(why);
+    noteWorkerNames(why);
     page.title = job.name ?? page.title;
     const output = (files ??= job.run ? runFiles(id, draw) : jobOutput(id, draw));
     output.follow(job);
@@ -225,7 +225,8 @@ function checkpoint(job) {
   const { saved, save_every_secs, state, checkpoint_warnings = [] } = job;
   if (!save_every_secs || (state === "completed" && !checkpoint_warnings.length)) return null;
   const warnings = checkpoint_warnings.map((warning) => h("p", {}, "Warning: ", foreign(warning)));
-  const every = `Its outputs are saved every ${duration(save_every_secs * 1000)}.`;
+  const givesWay = job.preemptible ? " It is preemptible, so it may be saved and stopped to make room for others." : "";
+  const every = `Its outputs are saved every ${duration(save_every_secs * 1000)}.${givesWay}`;
   if (!saved) return card("Checkpoint", note(`There is none yet. ${every}`), ...warnings);
   const url = urlOf("/files/{sha256}", { sha256: saved.sha256 });
   return card(

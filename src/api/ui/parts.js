@@ -54,10 +54,11 @@ export function shortId(id, kind) {
  * @param {"jobs" | "workers"} kind
  */
 export function namedLink(id, name, kind) {
-  if (!id || !name || (kind === "workers" && !can("read"))) return shortId(id, kind);
+  if (!id || !name) return shortId(id, kind);
+  const hasPage = kind !== "workers" || can("read");
   return h(
-    "a.named",
-    { href: `#/${kind}/${id}`, title: name },
+    hasPage ? "a.named" : "span.named",
+    { href: hasPage ? `#/${kind}/${id}` : null, title: name },
     h("bdi.clip", {}, name),
     " ",
     h("span.id.dim", {}, short(id)),

@@ -34,6 +34,7 @@ export const WORKER_COLUMNS = [
   { name: "Trust", kind: "extra", cell: trust },
   { name: "Slots in use", cell: slots },
   { name: "Job types", kind: "text", cell: (worker) => h("span.clamp", {}, types(worker)) },
+  { name: "Free GPUs", kind: "number", cell: (worker) => worker.capabilities.gpu_count > 0 && worker.free_gpus },
   {
     name: "GPUs",
     kind: "extra",
