@@ -7,6 +7,7 @@ use ciro_domain::job::DAY_SECS;
 use ciro_domain::matching::may_win;
 use ciro_domain::plural::counted_as;
 use ciro_domain::queue_position::QueuePosition;
+use ciro_domain::resources::Resources;
 use ciro_domain::worker::WorkerState;
 use ciro_domain::{Job, State, Worker, WorkerId};
 
@@ -37,6 +38,10 @@ pub fn sentence(occupancy: &Occupancy, job: &Job, workers: &[RankedWorker], hear
     })?;
     let lack = occupancy.lack(job, nearest, *state)?;
     let gpus = job.spec.claim()?.gpus;
+    if gpus == 0 && occupancy.lacking(job, nearest) == Resources::default() {
+        // The job waits for a slot, for which jobs without a claim compete too.
+        return None;
+    }
     let cause = if gpus == 0 {
         format!("no worker has room for this job: the nearest one lacks {lack}")
     } else if occupancy.lacking(job, nearest).gpus == 0 {

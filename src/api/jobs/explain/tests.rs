@@ -9,6 +9,8 @@ use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Digest, PeerId, State, fixtures};
 
 use super::*;
+use crate::fair_shares::machines::Machines;
+use crate::fair_shares::turns;
 
 fn job(n: u64) -> JobId {
     JobId::from_key("test", &n.to_string())
@@ -87,6 +89,27 @@ fn a_glance_has_the_queue_position_and_the_workers_of_a_pending_job() {
     let told = serde_json::to_value(&crowd.told).unwrap();
     assert_eq!(told[0]["misfits"][0]["requirement"], "min_cpu_cores");
     assert_eq!((&told[0]["room"], &told[0]["eligible"]), (&3.into(), &false.into()));
+}
+
+#[test]
+fn a_large_cluster_is_shown_in_part_and_a_late_turn_is_a_lower_bound() {
+    let mut state = crowded(0, 150);
+    let with_gpu = |n| {
+        let Command::Submit(mut submit) = submit(n) else { unreachable!() };
+        submit.spec = fixtures::spec();
+        submit.spec.requirements = Requirements { min_gpu_memory_mb: 1, ..Requirements::default() }.into();
+        Command::Submit(submit)
+    };
+    apply(&mut state, (0..1_100).map(with_gpu).collect());
+    let machines = Machines::of(&state, &Default::default());
+    assert_eq!((machines.listed.len(), machines.omitted), (100, 50));
+    assert_eq!(turns::all(&state, state.now()).count(), 0, "no worker has a GPU");
+
+    let Command::RegisterWorker { worker, mut capabilities, location, version } = register(150) else { unreachable!() };
+    (capabilities.gpu_count, capabilities.gpu_memory_mb) = (1, 1_000);
+    apply(&mut state, vec![Command::RegisterWorker { worker, capabilities, location, version }]);
+    let last = state.open_jobs(state.now()).last().unwrap();
+    assert_eq!(turns::of(&state, last, state.now()), QueuePosition { ahead: 1_024, exact: false });
 }
 
 #[test]
