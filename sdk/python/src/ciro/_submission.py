@@ -59,6 +59,7 @@ class CommonOptions(TypedDict, total=False):
     save_grace: int | str | datetime.timedelta
     resume_from: JobId
     resumable: bool
+    preemptible: bool
     run: Mapping[str, str]
     ssh: str
     after: JobId | Sequence[JobId] | None

@@ -1,17 +1,24 @@
-"""`ciro ps`: lists the user's runs."""
+"""`ciro ps`: lists the user's runs, and shows who has the GPUs that they may wait for."""
 
 import argparse
+import asyncio
 import contextlib
+import sys
 import time
+from typing import TextIO
 
 from .._amounts import Currency, currency_of
-from .._runs import ending, fetch
+from .._errors import CiroError
+from .._runs import ending, fetch, shares
+from .._runs.follow import wait_text
 from .._runs.run import Run, own_runs, time_of
 from .._runs.screen import duration_text, plain, say
 from .._transport import Transport
 from .common import connected
 
 _ENDED_MAX = 10
+_EXPLAINED_MAX = 3
+_WORKERS_MAX = 12
 _COMMAND_CHARS = 40
 _HEADINGS = ["NAME", "PROJECT", "STATE", "MACHINE", "TIME", "COST", "COMMAND"]
 _REASONS = {
@@ -24,6 +31,7 @@ _REASONS = {
     "no_worker_fits": "no worker fits",
     "no_worker_available": "workers are offline or paused",
     "waiting_for_resources": "workers are busy",
+    "waiting_for_limit": "your limit",
     "in_auction": "no worker has taken it yet",
 }
 
@@ -35,10 +43,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     async with connected() as transport:
         runs, currency = await _runs(transport, arguments.all), await currency_of(transport)
+        cluster, waits = await asyncio.gather(shares.shares_of(transport), _waits(transport, runs))
+    if cluster:
+        _print_cluster(cluster)
     if not runs:
         say("you have no runs; `ciro run COMMAND` starts one")
         return 0
-    _print_table([_HEADINGS, *(_row(run, currency) for run in runs)])
+    _print_table([_HEADINGS, *(_row(run, currency) for run in runs)], sys.stdout)
+    sys.stdout.flush()
+    for wait in waits:
+        say(wait)
     for run in runs:
         if (
             (expiry := run.job.get("files_expire_at"))
@@ -60,6 +74,33 @@ async def _runs(transport: Transport, takes_all: bool) -> list[Run]:
     return sorted(found.values(), key=lambda run: int(run.job["submitted_index"]))
 
 
+async def _waits(transport: Transport, runs: list[Run]) -> list[str]:
+    """Says why the oldest waiting runs wait."""
+    told = []
+    for run in [run for run in runs if run.state == "pending"][:_EXPLAINED_MAX]:
+        with contextlib.suppress(CiroError):
+            found = await transport.call("GET", f"/jobs/{run.id}/explain", patience=0)
+            if found["state"] == "pending":
+                told.append(await wait_text(run, found, transport))
+    return told
+
+
+def _print_cluster(cluster: shares.Shares) -> None:
+    """It goes to standard error, so that standard output is one table."""
+    workers = [worker for worker in cluster["workers"] if worker["usage"]["total"]["gpus"]]
+    rows = [["WORKER", "STATE", "GPUS", "HELD", "FREE", "MODEL"]] if workers else []
+    for worker in workers[:_WORKERS_MAX]:
+        gpus = [str(worker["usage"][part]["gpus"]) for part in ("total", "held", "free")]
+        rows.append([worker["name"] or worker["id"][-8:], worker["state"], *gpus, worker["gpu_model"]])
+    _print_table(rows, sys.stderr)
+    if len(workers) > _WORKERS_MAX:
+        say("further workers are left out; `ciro ui` shows more under Shares")
+    for sentence in shares.sentences(cluster):
+        say(sentence)
+    if workers:
+        print(file=sys.stderr)
+
+
 def _row(run: Run, currency: Currency) -> list[str]:
     seconds, command = run.seconds(), run.job["run"]["command"]
     return [
@@ -78,8 +119,8 @@ def _state(run: Run) -> str:
         return ending.outcome_of(run).word
     if run.state != "pending":
         return "running, cannot save" if "save_failure" in run.job else "running"
-    reason = run.job.get("reason")
-    return f"waiting: {_REASONS.get(reason, reason)}" if reason else "waiting"
+    reason, waiting = run.job.get("reason"), "waiting to continue" if run.is_interrupted() else "waiting"
+    return f"{waiting}: {_REASONS.get(reason, reason)}" if reason else waiting
 
 
 def _cost(run: Run, currency: Currency) -> str:
@@ -91,8 +132,8 @@ def _cost(run: Run, currency: Currency) -> str:
     return f"~{currency.estimate(amount)}" if amount else currency.text(0)
 
 
-def _print_table(rows: list[list[str]]) -> None:
+def _print_table(rows: list[list[str]], stream: TextIO) -> None:
     rows = [[plain(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip(), file=stream)

@@ -43,6 +43,10 @@ def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
         "--into", type=directory_of, metavar="DIRECTORY", help="a new or empty one; by default ~/ciro-runs/PROJECT/NAME"
     )
     add("--resumable", action="store_true", help="the program loads what it finds, so it may continue elsewhere")
+    if is_shell:
+        parser.set_defaults(preemptible=False)
+    else:
+        add("--preemptible", action="store_true", help="it may pass your limit, and gives way; implies --resumable")
     add("--save-every", type=_seconds, default=_SAVE_EVERY_SECS, metavar="DURATION", help="by default 10m")
     _add_ssh(parser.add_argument_group("entering it"), is_shell)
 
@@ -127,7 +131,8 @@ def options_of(given: argparse.Namespace) -> launch.Options:
         requirements=given.requirements,
         sends_packages=not given.no_packages,
         earlier=given.earlier,
-        is_resumable=given.resumable,
+        is_resumable=given.resumable or given.preemptible,
+        is_preemptible=given.preemptible,
         save_every_secs=given.save_every,
         is_detached=given.detach,
         permits_ssh=not given.no_ssh,

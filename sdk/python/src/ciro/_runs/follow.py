@@ -23,6 +23,7 @@ _POLL_SECS = 2
 # After a connection has failed for the transport's whole patience.
 _PAUSE_SECS = 5
 _NO_LOG = ("no_log", "log_unreachable", "unknown_attempt")
+_STEPS = ("this job is next", "to make room")
 # Each replaces the node's sentence, or adds to it.
 _REASONS = {
     "price_too_low": "{}\nCancel it, and run it with a higher --max-price or a shorter --timeout.",
@@ -110,8 +111,7 @@ class Follower:
             if self.run.state == "pending":
                 found = await self._transport.call("GET", f"/jobs/{self.run.id}/explain", patience=0)
                 if found["state"] == "pending":
-                    reason = _REASONS.get(found["reason"], "{}").format(await detail_of(found, self._transport))
-                    self._tell_once(f"{self.run.attempt} {found['reason']}", f"{self.run.name} waits: {reason}")
+                    self._tell_once(_news(self.run, found), await wait_text(self.run, found, self._transport))
             elif "container" in self.run.job and "pull" not in self._told:
                 status = await self._transport.call("GET", f"/jobs/{self.run.id}/status", patience=0)
                 if "pull" in (status["progress_message"] or ""):
@@ -121,6 +121,17 @@ class Follower:
         if key not in self._told:
             self._told.add(key)
             say(text)
+
+
+async def wait_text(run: Run, explanation: dict[str, Any], transport: Transport) -> str:
+    reason = _REASONS.get(explanation["reason"], "{}").format(await detail_of(explanation, transport))
+    return f"{run.name} waits{' to continue' * run.is_interrupted()}: {reason}"
+
+
+def _news(run: Run, explanation: dict[str, Any]) -> str:
+    """A wait is told again when this changes: when the run becomes the next one, but not at each step towards that."""
+    steps = [step for step in _STEPS if step in explanation["detail"]]
+    return f"{run.attempt} {explanation['reason']} {steps}"
 
 
 class Log:

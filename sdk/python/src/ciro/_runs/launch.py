@@ -16,7 +16,7 @@ from .._errors import CiroError
 from .._functions.packages import gpus
 from .._functions.packages.bundle import VERSION
 from .._transport import Transport
-from . import command_line, differences, earlier, first_lines, packages, parcel, placement, run, selection
+from . import command_line, differences, earlier, first_lines, packages, parcel, placement, run, selection, shares
 from .command_line import Placed
 from .money import Funds, funds_of
 from .on_worker._ciro_run.plan import RECONNECT_SECS, RUNNER, SECRETS, Plan, Python
@@ -46,6 +46,7 @@ class Options(NamedTuple):
     # The name of the run to start from.
     earlier: str | None
     is_resumable: bool
+    is_preemptible: bool
     save_every_secs: int
     is_detached: bool
     permits_ssh: bool
@@ -78,6 +79,8 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         earlier.check_trust(start)
     place = placement.place(cluster["job_types"], options.wishes)
     placement.timeout(place, options.timeout_secs, funds)
+    if not options.is_preemptible:
+        await shares.check_limit(transport, place.resources)
 
     files = selection.select(root, command.named, data, options.exclude, is_private)
     first_lines.tell_files(root, files)
@@ -167,6 +170,8 @@ def _fields_of_options(options: Options) -> dict[str, Any]:
         "resumable": options.is_resumable,
         "retry": {"exit_is_final": True},
     }
+    if options.is_preemptible:
+        fields["preemptible"] = True
     if options.permits_ssh:
         fields["ssh"] = "required" if options.wishes.needs_ssh else "allowed"
     return fields | ({"requirements": {"workers": {"trusted": True}}} if options.wishes.trusted else {})

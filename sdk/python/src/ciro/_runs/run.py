@@ -34,6 +34,10 @@ class Run:
         """Empty while it has none."""
         return str(self.job.get("worker_name") or (self.job["worker_id"] or "")[-8:])
 
+    def is_interrupted(self) -> bool:
+        """Whether it waits to continue from a save of its own, as it does after a preemption."""
+        return self.state == "pending" and bool((self.job.get("saved") or {}).get("attempt")) and not self.machine()
+
     def seconds(self) -> float | None:
         """Of its last attempt."""
         if not self.job["assigned_at"]:
