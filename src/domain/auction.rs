@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::bid_proof::Proof;
 use super::clearing::{self, Slots};
 use super::ids::{JobId, Price, WorkerId};
-use super::job::{Award, Job};
+use super::job::{Award, Cause, Job, JobState, Transition};
 use super::matching::{CurrentLoad, may_win};
 use super::ranking::{BillScale, Bills, RankedBid, Ranking};
 use super::refusal::{AwardRefusal, COMPARING};
@@ -384,9 +384,15 @@ fn terms(job: &Job, bid: &Bid, worker: &Worker, known: &BTreeMap<WorkerId, Bidde
 }
 
 /// Whether an attempt of `job` already failed on `worker`. A machine that cannot run the job fails fast, so it is
-/// always idle and would win every further attempt.
+/// always idle and would win every further attempt. A running preemptible job is expected to be handed back.
 pub fn let_down(job: &Job, worker: WorkerId) -> bool {
-    job.history.iter().any(|line| line.worker == Some(worker) && line.cause.counts_against_worker())
+    let has_given_way = |before: &Transition, line: &Transition| {
+        line.cause == Cause::Declined && before.state == JobState::Running && job.spec.is_preemptible()
+    };
+    let mut steps = job.history.iter().zip(job.history.iter().skip(1));
+    steps.any(|(before, line)| {
+        line.worker == Some(worker) && line.cause.counts_against_worker() && !has_given_way(before, line)
+    })
 }
 
 /// Tie-break: FNV-1a over job and worker with the finalizer of MurmurHash3. Without the finalizer, the order of two

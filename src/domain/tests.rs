@@ -28,6 +28,7 @@ mod ranking;
 mod resources;
 mod restore;
 mod shares;
+mod shares_of_machines;
 mod snapshots;
 mod strangers;
 mod vault;

@@ -78,9 +78,6 @@ impl State {
         if self.level >= PEOPLE {
             self.absorb_people(touched, &mut hash, &mut buffer);
         }
-        if self.level >= RUNS && touched.access {
-            absorb(&mut hash, &mut buffer, self.share_rules());
-        }
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
         }
@@ -161,6 +158,9 @@ impl State {
     fn absorb_people(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
         if touched.access {
             absorb(hash, buffer, &self.books().repairs.lost);
+        }
+        if touched.access && self.level >= RUNS {
+            absorb(hash, buffer, self.share_rules());
         }
         for client in &touched.balances {
             absorb(hash, buffer, &(self.binding(*client), self.excess(*client)));

@@ -1,7 +1,7 @@
 //! Which of a client's waiting ordinary jobs its limit admits to the market.
 //!
 //! The jobs are admitted in their client's order, as long as they fit into the limit beside its runs. An admitted job keeps
-//! its part of the limit while it waits for a worker, so later jobs cannot starve it. Behind the first job that does not
+//! its part of the limit while it waits for a worker or a retry, so later jobs cannot starve it. Behind the first job that does not
 //! fit, no job that needs the same resource is admitted.
 //!
 //! A job that is above the limit by itself, or that no online worker could run, holds up no other.
@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::line::Line;
 use super::{Limit, LimitWait};
+use crate::fair_queueing::{Client, EVEN_AWARDS, Owner};
 use crate::matching::{Class, may_win};
+use crate::queue_key::QueueKey;
 use crate::resources::Resources;
 use crate::{Job, JobId, State};
 
@@ -31,7 +33,9 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    pub fn of(state: &State, limit: Limit, held: Resources, mut line: Line) -> Self {
+    pub fn of(state: &State, client: Client, limit: Limit) -> Self {
+        let held = state.index.holdings.of(client).ordinary;
+        let mut line = line_with_delayed_jobs(state, client);
         let mut admission = Self { limit, held, admitted: BTreeSet::new(), first: None, is_runnable: BTreeMap::new() };
         let mut taken = held;
         let mut used_up = Limit::default();
@@ -74,6 +78,17 @@ impl Admission {
             Some(LimitWait::Used { behind: self.first.filter(|first| *first != job && fits_beside_runs) })
         }
     }
+}
+
+fn line_with_delayed_jobs(state: &State, client: Client) -> Line {
+    let mut line = Line::of(state, client);
+    let delayed = state.index.waiting.keys().take(LOOKS_MAX).filter_map(|(_, id)| state.job(*id));
+    let is_own =
+        |job: &Job| job.spec.claim().is_some() && Owner::of(job.source, &job.spec, state.level).client == client;
+    for key in delayed.filter(|job| is_own(job)).map(|job| QueueKey::of(job, state.level)) {
+        line.push(key.place(state.shares.pass(key.flow) / EVEN_AWARDS));
+    }
+    line
 }
 
 fn is_runnable(state: &State, job: &Job) -> bool {

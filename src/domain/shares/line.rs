@@ -10,7 +10,6 @@ use crate::State;
 use crate::fair_queueing::Client;
 use crate::queue_key::{FIRST, Place};
 
-#[derive(Clone)]
 pub(crate) struct Line {
     client: Client,
     /// The head that was read last from the index. `None`: this line has only what is pushed into it.

@@ -245,7 +245,7 @@ impl Claimant {
         let example = line.first().and_then(|place| state.job(place.job()));
         let limit = example.map(|job| state.limit_for(job.source)).unwrap_or_default();
         let holding = state.index.holdings.of(client);
-        let admission = (!limit.is_none()).then(|| Admission::of(state, limit, holding.ordinary, line.clone()));
+        let admission = (!limit.is_none()).then(|| Admission::of(state, client, limit));
         let (beyond, has_used) = (Line::empty(client), OnceCell::new());
         Self { line, beyond, limit, admission, holding, has_used, was_served: false, listed: None }
     }

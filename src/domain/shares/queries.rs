@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::admission::Admission;
-use super::line::Line;
 use super::{Holding, Limit, LimitWait, ShareRules};
 use crate::access::ClientId;
-use crate::fair_queueing::{Client, EVEN_AWARDS, Owner};
+use crate::fair_queueing::{Client, Owner};
 use crate::job::Source;
-use crate::queue_key::QueueKey;
+use crate::matching::class;
 use crate::resources::Resources;
 use crate::{Job, State, Timestamp};
 
@@ -20,19 +19,13 @@ impl LimitWaits {
     pub fn of(&mut self, state: &State, job: &Job) -> Option<LimitWait> {
         let limit = state.limit_for(job.source);
         let claim = job.spec.claim().filter(|claim| limit.counts(*claim))?;
-        let holding = state.holding(state.claimant(job));
+        let client = Owner::of(job.source, &job.spec, state.level).client;
         if job.spec.is_preemptible() {
-            return (holding.unsaved > 0 && state.would_pass_limit(job)).then_some(LimitWait::Unsaved);
+            let has_unsaved = state.index.holdings.of(client).unsaved > 0;
+            return (has_unsaved && state.would_pass_limit(job)).then_some(LimitWait::Unsaved);
         }
-        let key = QueueKey::of(job, state.level);
-        let client = key.claimant?;
-        let mut line = Line::of(state, client);
-        if job.next_attempt_at > state.now {
-            line.push(key.place(state.shares.pass(key.flow) / EVEN_AWARDS));
-            return Admission::of(state, limit, holding.ordinary, line).wait_of(job.id, key.class, claim);
-        }
-        let admission = self.0.entry(client).or_insert_with(|| Admission::of(state, limit, holding.ordinary, line));
-        admission.wait_of(job.id, key.class, claim)
+        let admission = self.0.entry(client).or_insert_with(|| Admission::of(state, client, limit));
+        admission.wait_of(job.id, class(&job.spec), claim)
     }
 }
 

@@ -55,6 +55,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::SaveEverySecs(1), E::ResumeFrom(FILE)],
         vec![E::SaveEverySecs(1), if is_other { E::SaveGraceSecs(1) } else { E::SplitCheckpoint }],
         vec![E::SaveEverySecs(1), if is_other { E::NotResumable } else { E::Run(labels.into()) }],
+        vec![E::SaveEverySecs(1), E::Preemptible],
         vec![E::Metered, E::Ssh(crate::ssh::Ssh::ALL[usize::from(is_other)])],
         vec![E::Model(ModelRequest { name, path: ModelPath::Chat }.into())],
     ]

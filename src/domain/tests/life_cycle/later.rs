@@ -12,7 +12,9 @@ use crate::checkpoints::SaveCommand;
 use crate::extension::{JobExtension, WorkerExtension};
 use crate::feature_level::{BILLS, PEOPLE, RUNS, Rule};
 use crate::files::{FileCommand, FileRef};
+use crate::job::Source;
 use crate::project_run::{self, Labels, Unsaved};
+use crate::shares::{Limit, PREEMPT_FEATURE, ShareCommand};
 use crate::ssh::{self, Ssh};
 use crate::{Command, Digest, LogEntry, Price, State, fixtures};
 
@@ -36,8 +38,10 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
     }
     if state.level() >= RUNS {
         entry.commands.iter_mut().for_each(add_runs);
+        entry.commands.iter_mut().for_each(add_shares);
         entry.commands.extend(last_save(state, &mut generator.dice));
         entry.commands.extend(connection(state, at));
+        entry.commands.extend(limit(at).into_iter().map(Command::Access));
     }
     if state.follows(Rule::AnyVariable) && generator.dice.one_in(150) {
         entry.commands.extend(super::variables::award_with_variable(&mut generator.dice));
@@ -63,12 +67,34 @@ fn add_runs(command: &mut Command) {
         }
         Command::RegisterWorker { capabilities, .. } => {
             if let Some(WorkerExtension::Features(features)) = capabilities.extensions.first_mut() {
-                features.push(project_run::FEATURE.to_owned());
+                features.extend([project_run::FEATURE, PREEMPT_FEATURE].map(str::to_owned));
                 features.extend(capabilities.job_types.iter().map(|kind| ssh::feature_of(kind)));
             }
         }
         _ => {}
     }
+}
+
+/// Most jobs that reserve resources get a client, whose limit then holds for them.
+fn add_shares(command: &mut Command) {
+    let Command::Submit(submit) = command else { return };
+    let choice = Digest::of(&submit.id.0).0[1];
+    if submit.spec.claim().is_some() && choice & 3 != 0 {
+        submit.source = Source::Client(ClientId::of(PAYER));
+    }
+    if submit.spec.may_be_preemptible() && choice & 4 == 0 {
+        submit.spec.set_extension(JobExtension::Preemptible);
+    }
+}
+
+/// Sets a limit of no, one or two CPUs, or removes it. It draws no numbers.
+fn limit(at: crate::Timestamp) -> Vec<AccessCommand> {
+    let command = match at.0 % 41 {
+        cpus @ 0..3 => ShareCommand::Set { client: None, limit: Limit { gpus: None, cpus: Some(cpus as u32) } },
+        3 => ShareCommand::Unset { client: None },
+        _ => return vec![],
+    };
+    vec![AccessCommand::Require { trial_ms: None }, AccessCommand::Share(command), AccessCommand::Optional]
 }
 
 /// Into a job that permits it, in any state. It draws no numbers.
