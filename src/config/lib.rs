@@ -279,6 +279,7 @@ pub struct Scheduler {
     pub window_ms: u64,
     pub lease_secs: u64,
     pub offline_after_ms: u64,
+    pub preempt_after_secs: u64,
     pub max_open_per_announcement: usize,
 }
 

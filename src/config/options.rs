@@ -124,6 +124,7 @@ impl Config {
             tick: Duration::from_millis(scheduler.tick_ms),
             lease: Duration::from_secs(scheduler.lease_secs),
             offline_after: Duration::from_millis(scheduler.offline_after_ms),
+            preempt_after: Duration::from_secs(scheduler.preempt_after_secs),
             announced_max: scheduler.max_open_per_announcement,
             submission_limits: self.submission_limits(),
             retention: self.retention(),

@@ -223,6 +223,13 @@ const KEYS: &[Key] = &[
         4_000,
         "A worker without heartbeats for this long is offline. Its jobs go to others after their grace.",
     ),
+    integer(
+        "scheduler.preempt_after_secs",
+        0,
+        86_400,
+        600,
+        "A preemptible job runs at least this long in each attempt.",
+    ),
     integer("scheduler.max_open_per_announcement", 1, 512, 512, "Maximum number of jobs in one announcement."),
     // blockchain
     blockchain_keys::ENABLED,

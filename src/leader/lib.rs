@@ -97,6 +97,8 @@ pub struct Options {
     pub lease: Duration,
     /// Time without a heartbeat after which a worker is offline.
     pub offline_after: Duration,
+    /// How long a preemptible job runs before it can be preempted.
+    pub preempt_after: Duration,
     /// Most jobs in one announcement.
     pub announced_max: usize,
     /// Limits for jobs that arrive through Kafka.

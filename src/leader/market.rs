@@ -9,6 +9,8 @@
 //! 4. **Award.** The [`sieve`] leaves out bids, and the auction picks the winners. Their awards are
 //!    committed as one batch, while the next round is already open ([`pending_awards`]). `dispatch` delivers the jobs.
 //!
+//! Beside the rounds, [`preemption`] makes room for jobs that fit on no worker.
+//!
 //! The [`auctioneer`] has these steps without I/O, and simulations run the same ones.
 //!
 //! Only awards are logged, so a new leader announces the jobs again. When leadership ends, the open
@@ -34,10 +36,12 @@ pub(super) mod pauses;
 pub(super) mod pending_awards;
 pub(super) mod planner;
 mod pool;
+pub(super) mod preemption;
 mod price_memory;
 mod price_notes;
 mod purses;
 pub(super) mod redundancy;
+mod resource_wins;
 pub(super) mod responders;
 pub(super) mod room;
 pub(super) mod round;
@@ -73,10 +77,17 @@ use fanout::TimeToAward;
 use pauses::{Idle, Linger};
 use pending_awards::{Commits, CompletedCommit};
 use planner::PlannerInput;
+use preemption::{Answer, Request};
 use round::Round;
 
 /// Longest pause after a check that found nothing to announce.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
+
+/// The time for a worker's answer about a preemption, in addition to the round trip. Its bid hook may take a second.
+const PREEMPT_LIMIT: Duration = Duration::from_secs(5);
+
+/// More than the requests about preemptions that are under way.
+const PREEMPT_ANSWERS_MAX: usize = 256;
 
 pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>, tasks: Tasks) {
     let mut applied = term.context.client.applied();
@@ -92,6 +103,7 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
         let begun = clock::instant();
         let (outcome, completed) = commits.alongside(market.round(&mut inbox)).await;
         completed.into_iter().for_each(|commit| market.on_commit(commit));
+        market.talk_about_preemptions(&tasks);
         let pause = market.pause(&outcome, begun.elapsed());
         if let Outcome::Awarded(wins) = outcome {
             commits.push(market.commit_awards(wins));
@@ -114,6 +126,7 @@ struct Market {
     linger: Linger,
     /// The members that workers were last told of, or those at the start of the term.
     members: Vec<NodeId>,
+    preempt_answers: (mpsc::Sender<Answer>, mpsc::Receiver<Answer>),
 }
 
 /// Outcome of a round.
@@ -129,9 +142,19 @@ impl Market {
     /// majority for a moment and leads again in the same term reuses no number, and answers to its earlier rounds count
     /// as late, not invented.
     fn new(term: TermContext) -> Self {
-        let auctioneer = Auctioneer::new(term.number, term.context.client.log_now().0, term.context.options.window);
+        let options = &term.context.options;
+        let mut auctioneer = Auctioneer::new(term.number, term.context.client.log_now().0, options.window);
+        auctioneer.planner.preemptions.protected_for = options.preempt_after;
+        let preempt_answers = mpsc::channel(PREEMPT_ANSWERS_MAX);
         let members = term.context.client.read(members_of);
-        Self { term, auctioneer, time_to_award: TimeToAward::default(), linger: Linger::default(), members }
+        Self {
+            term,
+            auctioneer,
+            time_to_award: TimeToAward::default(),
+            linger: Linger::default(),
+            members,
+            preempt_answers,
+        }
     }
 
     async fn round(&mut self, inbox: &mut mpsc::Receiver<BidMessage>) -> Outcome {
@@ -165,6 +188,26 @@ impl Market {
             let stop = proto::Stop { attempts: vec![], reason: wire::KEEPS_FAILING.to_owned(), pause: Some(pause) };
             let term = self.term.clone();
             tasks.spawn_until_stopped("notice", async move { completed_elsewhere::tell(&term, worker, stop).await });
+        }
+    }
+
+    /// Takes the workers' answers about preemptions, and sends the requests that are due.
+    fn talk_about_preemptions(&mut self, tasks: &Tasks) {
+        let (client, preemptions) = (&self.term.context.client, &mut self.auctioneer.planner.preemptions);
+        let now = clock::instant();
+        while let Ok(answer) = self.preempt_answers.1.try_recv() {
+            preemptions.receive(answer, now);
+        }
+        let at = client.log_now();
+        for Request { worker, number, body } in client.read(|state| preemptions.requests(state, now, at)) {
+            let (term, answers) = (self.term.clone(), self.preempt_answers.0.clone());
+            let request = proto::CoordinatorRequest { body: Some(proto::coordinator_request::Body::Preempt(body)) };
+            tasks.spawn_until_stopped("preempt", async move {
+                let reply = term.ask(worker, wire::encode(&request), PREEMPT_LIMIT).await.ok().and_then(wire::decode);
+                let rtt_us = term.context.mesh.rtt_us(worker);
+                // The market has ended if this fails.
+                let _ = answers.send(Answer { worker, number, reply, rtt_us }).await;
+            });
         }
     }
 
@@ -269,6 +312,7 @@ impl Market {
             }
         });
         context.lost_bids.note_set_aside(self.auctioneer.planner.backfill.workers());
+        context.lost_bids.note_preempting(self.auctioneer.planner.preemptions.ordered());
         context.lost_bids.refusals().note_unannounced(std::mem::take(&mut self.auctioneer.planner.refused));
         let round = round?;
         if round.scarce_slots().is_some_and(|free| linger.continues(free, self.auctioneer.planner.slots(), now)) {

@@ -2,7 +2,10 @@
 //!
 //! If a round would give a worker a job that is behind such a job in the queue, the worker is *set aside* for the
 //! waiting one: of several, the worker on which it fits first. Other jobs then get that worker only if they can not
-//! delay it. They end before it could start, by their timeouts, or they fit beside it.
+//! delay it. They end before it could start, by their timeouts, or they fit beside it. That stays so when the order of the
+//! queue changes. Only a job for one GPU has gathered nothing, so it competes for the next free one by that order.
+//!
+//! No worker is set aside for a job that waits for its client's limit, or that would pass it.
 //!
 //! The leader does not know whether the worker will bid for the job. If the job has fitted for [`PATIENCE`] and still
 //! waits, the worker is released, is not set aside for that job again, and for none during [`REST_FACTOR`] times as
@@ -17,11 +20,12 @@ use std::time::{Duration, Instant};
 use ciro_domain::matching::{Class, class, may_win};
 use ciro_domain::{Job, JobId, State, Timestamp, WorkerId};
 
+use super::backoffs::Backoffs;
 use super::fleet::Fleet;
 use super::room::FreeWorker;
 
 /// Several times the longest back-off and the longest wait for a bid.
-const PATIENCE: Duration = Duration::from_secs(10);
+pub(super) const PATIENCE: Duration = Duration::from_secs(10);
 
 const REST_FACTOR: u32 = 4;
 
@@ -52,13 +56,30 @@ impl Backfill {
         self.waiting.iter().map(|(worker, waiting)| (waiting.job.id, *worker)).collect()
     }
 
+    /// Whether the worker is set aside for an ordinary job that needs more GPUs than `job`.
+    pub(super) fn keeps_from(&self, worker: WorkerId, job: &Job) -> bool {
+        let gpus = |job: &Job| job.spec.claim().map_or(0, |claim| claim.gpus);
+        self.waiting.get(&worker).is_some_and(|it| !it.job.spec.is_preemptible() && gpus(&it.job) > gpus(job).max(1))
+    }
+
     /// Releases the workers that need wait no longer, and marks the others in the fleet.
-    pub(super) fn review(&mut self, state: &State, fleet: &mut Fleet, (now, at): (Instant, Timestamp)) {
+    pub(super) fn review(
+        &mut self,
+        state: &State,
+        fleet: &mut Fleet,
+        backoffs: &Backoffs,
+        (now, at): (Instant, Timestamp),
+    ) {
         self.released.retain(|(job, _)| state.job(*job).is_some_and(|job| job.needs_run()));
         self.rests_until.retain(|_, until| *until > now);
         self.waiting.retain(|id, Waiting { job, since, first_fitted }| {
             let waits = state.job(job.id).is_some_and(|now| now.needs_run() && now.attempt == job.attempt);
-            if !waits || !fleet.able(*id).is_some_and(|worker| may_win(&job.spec, worker, None)) {
+            let is_limited = || state.limit_wait(job).is_some() || state.would_pass_limit(job);
+            let fits = fleet.free.get(id).is_some_and(|free| free.fits_now(job));
+            // The worker was not unwilling: a job that was ahead has won the room.
+            let has_lost = first_fitted.is_some() && !fits && !backoffs.was_unwanted(job.id);
+            let may_run = fleet.able(*id).is_some_and(|worker| may_win(&job.spec, worker, None));
+            if !waits || !may_run || has_lost || is_limited() {
                 return false;
             } else if first_fitted.is_some_and(|fitted| now >= fitted + PATIENCE) {
                 self.released.insert((job.id, *id));
@@ -66,7 +87,7 @@ impl Backfill {
                 return false;
             }
             if let Some(free) = fleet.free.get_mut(id) {
-                *first_fitted = first_fitted.or(free.fits_now(job).then_some(now));
+                *first_fitted = first_fitted.or(fits.then_some(now));
                 free.set_aside = Some(free.terms_for(job, state, at));
             }
             true
@@ -83,7 +104,8 @@ impl Backfill {
         mut is_open: impl FnMut(&Job) -> bool,
     ) {
         let protected = self.workers();
-        let is_unprotected = |job: &Job| !protected.contains_key(&job.id) && is_open(job);
+        let is_unprotected =
+            |job: &Job| !protected.contains_key(&job.id) && !state.would_pass_limit(job) && is_open(job);
         let overtaken = overtaken(state, picked, free_workers, at, is_unprotected);
         // The position of the first picked job that each worker could get.
         let mut first_picks: BTreeMap<WorkerId, Option<usize>> = BTreeMap::new();

@@ -13,6 +13,7 @@ use ciro_base::soft_state::Refused;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::feature_level::Rule;
+use ciro_domain::matching::class;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
 use super::attendance::Attendance;
@@ -25,6 +26,7 @@ use super::fleet::{FEW, Fleet, News, Outside};
 use super::going_price::Survey;
 use super::newcomers::NewcomerTrials;
 use super::pending_awards::PendingAwards;
+use super::preemption::{Preemptions, Search};
 use super::price_notes;
 use super::purses::Purses;
 use super::redundancy::RedundancyGate;
@@ -40,6 +42,9 @@ use super::waiting_slots::{Offers, is_queue_long};
 
 /// Jobs that are announced per free slot; more choice makes better matches.
 const JOBS_PER_SLOT: usize = 2;
+
+/// After this many rounds without a valid bid, about ten seconds, a job has no use for the workers that have room.
+const UNWANTED_ROUNDS: u32 = 8;
 
 /// Input of the planner besides the state.
 pub(crate) struct PlannerInput<'a> {
@@ -76,6 +81,7 @@ pub(crate) struct RoundPlanner {
     /// Whether the last scan found more jobs than the free workers have use for, in a long queue.
     pub has_backlog: bool,
     pub backfill: Backfill,
+    pub preemptions: Preemptions,
     pub offers: Offers,
     trials: NewcomerTrials,
     passes: Passes,
@@ -98,13 +104,20 @@ impl RoundPlanner {
         self.charges_time_used = state.follows(Rule::HourlyParts);
         self.passes.forget(state);
         self.backoffs.forget(state, now);
-        self.backfill.review(state, &mut self.fleet, (now, at));
+        self.backfill.review(state, &mut self.fleet, &self.backoffs, (now, at));
         self.memory.record.follow(state, at);
+        self.first_plan_at.get_or_insert(at);
+        self.preempt(state, input);
         let awaited = &Awaited::new(state, &self.fleet, &vetting, &self.passes, &self.memory.record.streaks, at);
         let is_taken = &|job: &Job| input.is_taken(state, job);
         let jobs_max = self.jobs_max(input);
         let scan_input = ScanInput { awaited, backoffs: &self.backoffs, is_taken, jobs_max, now, at };
-        let Picked { jobs, classes } = self.scan.pick(state, &scan_input);
+        let Picked { mut jobs, classes } = self.scan.pick(state, &scan_input);
+        for job in self.preemptions.with_room(state).filter(|job| !is_taken(job)) {
+            jobs.retain(|other| other.id != job.id);
+            jobs.insert(0, Arc::clone(job));
+        }
+        jobs.truncate(input.announced_max);
         self.has_backlog = jobs.len() >= jobs_max && is_queue_long(state);
         self.refused = awaited.refused.take();
         vetting.limits = jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
@@ -123,21 +136,65 @@ impl RoundPlanner {
         let asked = Recipients::among(bidders.collect(), input.connected, self.fleet.len(), rounds_without_bids);
         let compared = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
         let involved = compared.filter_map(|run| state.worker(run.award.worker).cloned()).collect();
-        let leads_since = *self.first_plan_at.get_or_insert(at);
+        let mut round = Round { involved, asked, ..self.round_of(state, at, jobs, free_workers, vetting) };
+        self.tailor.tailor(&mut round, state, input.connected);
+        round
+    }
+
+    fn round_of(
+        &self,
+        state: &State,
+        at: Timestamp,
+        jobs: Vec<Arc<Job>>,
+        free_workers: BTreeMap<WorkerId, FreeWorker>,
+        vetting: Vetting,
+    ) -> Round {
+        let leads_since = self.first_plan_at.unwrap_or(at);
         let (fleet, memory, record) = (&self.fleet, &self.memory.prices, &self.memory.record);
         let survey = Survey { state, fleet, vetting: &vetting, memory, record, at, leads_since };
         let billed = if state.follows(Rule::CompareBills) { &jobs[..] } else { &[] };
         let groups = survey.groups(billed, free_workers.keys().copied());
         let purses = Purses::of(state, &jobs);
-        let mut round = Round { at, jobs, free_workers, involved, asked, vetting, groups, purses };
-        self.tailor.tailor(&mut round, state, input.connected);
-        round
+        Round { at, jobs, free_workers, involved: vec![], asked: Recipients::default(), vetting, groups, purses }
+    }
+
+    /// Moves the preemptions on, and keeps their room from other jobs.
+    fn preempt(&mut self, state: &State, input: &PlannerInput<'_>) {
+        let (now, at) = (input.now, input.at);
+        self.preemptions.review(state, &self.fleet, now);
+        for (job, free, bid) in self.preemptions.offers(state) {
+            let would_win = self.would_win(state, input, job, free, bid.clone());
+            self.preemptions.decide(state, &bid, would_win, now);
+        }
+        self.preemptions.keep_room(&mut self.fleet, at);
+        let (fleet, backoffs) = (&self.fleet, &self.backoffs);
+        let lacks_room = &|job: &Job| {
+            let has_room = |free: &FreeWorker| free.suits(job, at) && free.has_room_for(job, at);
+            !input.is_taken(state, job)
+                && RedundancyGate::among(fleet).may_go_on(job)
+                && (backoffs.rounds_without_bids(job) >= UNWANTED_ROUNDS
+                    || !fleet.free_for(class(&job.spec)).any(has_room))
+        };
+        self.preemptions.search(state, &Search { fleet, backfill: &self.backfill, lacks_room, now, at });
+        self.preemptions.keep_room(&mut self.fleet, at);
+    }
+
+    /// Whether a round with only this job, worker and bid would make an award.
+    fn would_win(&self, state: &State, input: &PlannerInput<'_>, job: Arc<Job>, free: FreeWorker, bid: Bid) -> bool {
+        let mut vetting = self.fleet.vetting(state, &input.pending_awards.taken_or_reserved(state));
+        let awaited = Awaited::new(state, &self.fleet, &vetting, &self.passes, &self.memory.record.streaks, input.at);
+        let limit = awaited.limit(&job);
+        vetting.limits.extend(limit.map(|limit| (job.id, limit)));
+        let round = self.round_of(state, input.at, vec![job], [(bid.worker, free)].into(), vetting);
+        let sifted = sift(&round, &self.memory, &mut self.trials.clone(), vec![bid], input.now);
+        !round.award(&sifted.kept).wins.is_empty()
     }
 
     fn update_fleet(&mut self, state: &State, input: &PlannerInput<'_>) -> Vetting {
         let mut changed = std::mem::take(&mut self.offers.changed);
         changed.extend(&input.fresh.changed);
         changed.extend(self.backfill.workers().values());
+        changed.extend(self.preemptions.workers().values());
         let taken = &input.pending_awards.taken_or_reserved(state);
         let outside = Outside {
             attends: &|id| input.fresh.includes(id),

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use ciro_domain::job::Source;
 use ciro_domain::matching::{Class, class, may_win};
 use ciro_domain::resources::{Resources, Room};
-use ciro_domain::{Job, State, Timestamp, Worker};
+use ciro_domain::{Job, JobId, State, Timestamp, Worker};
 
 /// A worker that can win jobs now.
 #[derive(Clone)]
@@ -22,11 +23,21 @@ pub(crate) struct FreeWorker {
 /// The terms on which other jobs may use a worker while a job waits for its room: see [`super::backfill`].
 #[derive(Clone, Copy)]
 pub(crate) struct SetAside {
-    class: Class,
+    takers: Takers,
     /// When the waiting job fits at the latest, by the timeouts of the running ones.
     pub until: Timestamp,
     /// The room that is left beside it then.
     spare: Room,
+}
+
+/// The jobs that may take the room that is set aside. They compete for it by their order.
+#[derive(Clone, Copy)]
+enum Takers {
+    Job(JobId),
+    Class(Class),
+    /// The jobs of one client and class. Others must not take the GPUs that one of these has waited for.
+    ClassOf(Class, Source),
+    AllForGpus,
 }
 
 /// `None` if the worker has no free slot, and less than half of its `waiting_slots` are free: a round for a few of them
@@ -68,15 +79,19 @@ impl FreeWorker {
     }
 
     pub fn has_room_for(&self, job: &Job, at: Timestamp) -> bool {
-        let allows = |it: SetAside| it.spare.covers(it.taken_by(job, at)) || it.class == class(&job.spec);
-        self.fits_now(job) && self.set_aside.is_none_or(allows)
+        self.fits_now(job) && self.set_aside.is_none_or(|it| it.spares(job, at) || it.takers.include(job))
     }
 
-    /// Whether the worker meets the job's requirements, and has room or a waiting slot. The latter also counts for a job
-    /// that may not wait, which must be in the round to keep its turn.
+    fn has_room_for_class(&self, job: &Job, at: Timestamp) -> bool {
+        let is_for_class = |it: SetAside| matches!(it.takers, Takers::ClassOf(of, _) if of == class(&job.spec));
+        self.has_room_for(job, at) || (self.fits_now(job) && self.set_aside.is_some_and(is_for_class))
+    }
+
+    /// Whether the worker meets the job's requirements, and has room or a waiting slot for a job of its class. The latter
+    /// also counts for a job that may not wait, which must be in the round to keep its turn.
     pub fn suits(&self, job: &Job, at: Timestamp) -> bool {
         let has_waiting_slot = self.free_waiting_slots() > 0 && !job.spec.needs_more_than_a_slot();
-        may_win(&job.spec, &self.worker, None) && (has_waiting_slot || self.has_room_for(job, at))
+        may_win(&job.spec, &self.worker, None) && (has_waiting_slot || self.has_room_for_class(job, at))
     }
 
     pub fn take(&mut self, job: &Job, at: Timestamp) {
@@ -85,6 +100,11 @@ impl FreeWorker {
         if let Some(set_aside) = &mut self.set_aside {
             set_aside.spare = set_aside.spare.minus(set_aside.taken_by(job, at));
         }
+    }
+
+    /// Adds the room of jobs that are about to end.
+    pub fn release(&mut self, room: Room) {
+        Room { slots: self.room, resources: self.resources } = self.free().plus(room);
     }
 
     /// The terms if the worker were set aside for `waiting`.
@@ -100,11 +120,36 @@ impl FreeWorker {
             }
             (until, room) = (end, room.plus(freed));
         }
-        SetAside { class: class(&waiting.spec), until, spare: room.minus(needed) }
+        let takers = match needed.resources.gpus {
+            1 if self.fits_now(waiting) => Takers::AllForGpus,
+            0 | 1 => Takers::Class(class(&waiting.spec)),
+            _ => Takers::ClassOf(class(&waiting.spec), waiting.source),
+        };
+        SetAside { takers, until, spare: room.minus(needed) }
+    }
+}
+
+impl Takers {
+    fn include(self, job: &Job) -> bool {
+        match self {
+            Self::Job(id) => id == job.id,
+            Self::Class(of) => of == class(&job.spec),
+            Self::ClassOf(of, source) => source == job.source && of == class(&job.spec),
+            Self::AllForGpus => job.spec.claim().is_some_and(|claim| claim.gpus > 0),
+        }
     }
 }
 
 impl SetAside {
+    /// The terms during a preemption: other jobs get only the `spare` room.
+    pub fn kept_for(job: JobId, spare: Room, at: Timestamp) -> Self {
+        Self { takers: Takers::Job(job), until: at, spare }
+    }
+
+    fn spares(&self, job: &Job, at: Timestamp) -> bool {
+        self.spare.covers(self.taken_by(job, at))
+    }
+
     /// The part of the spare room that a job takes if it starts `at`: none if it ends in time.
     fn taken_by(&self, job: &Job, at: Timestamp) -> Room {
         if latest_end(job, at) <= self.until { Room::default() } else { job.spec.room_taken() }

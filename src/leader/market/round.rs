@@ -21,6 +21,7 @@ use super::fanout::Recipients;
 use super::going_price::Groups;
 use super::pauses::Idle;
 use super::purses::Purses;
+use super::resource_wins;
 use super::room::FreeWorker;
 use super::vetting::Vetting;
 use super::waiting_slots;
@@ -62,28 +63,13 @@ impl Round {
     pub(crate) fn award(&self, bids: &[Bid]) -> Awards {
         let jobs: Vec<&Job> = self.jobs.iter().map(AsRef::as_ref).collect();
         let mut awards = Awards { wins: auction::award(&jobs, bids, &self.bidders()), dropped: Dropped::default() };
-        self.keep_within_resources(&mut awards);
+        resource_wins::keep_within_resources(&self.jobs, &self.free_workers, bids, self.at, &mut awards);
         awards.wins.extend(waiting_slots::award(&self.jobs, &self.free_workers, bids, &awards.wins));
         self.purses.limit(&self.free_workers, &mut awards);
         if self.vetting.earned.limits_any() {
             self.keep_within_earned_slots(&mut awards);
         }
         awards
-    }
-
-    /// A job's resources may have gone to an earlier one of the round. The wins are in the order of the jobs.
-    fn keep_within_resources(&self, awards: &mut Awards) {
-        let (mut jobs, mut winners) = (self.jobs.iter(), BTreeMap::new());
-        awards.drop_by(|win| {
-            let Some((job, free)) = jobs.find(|job| job.id == win.job).zip(self.free_workers.get(&win.worker)) else {
-                return Some(AwardRefusal::NoRoom);
-            };
-            let free: &mut FreeWorker = winners.entry(win.worker).or_insert_with(|| free.clone());
-            free.has_room_for(job, self.at)
-                .then(|| free.take(job, self.at))
-                .is_none()
-                .then_some(AwardRefusal::NoResources)
-        });
     }
 
     fn keep_within_earned_slots(&self, awards: &mut Awards) {
@@ -175,11 +161,7 @@ impl Round {
     }
 
     pub(crate) fn details(&self, state: &State) -> Vec<JobDetails> {
-        let details = |job: &Arc<Job>| JobDetails {
-            module: state.payload(job.id).and_then(|payload| wire::wasm::named(payload)),
-            payment: wire::payment(state, job),
-        };
-        self.jobs.iter().map(details).collect()
+        self.jobs.iter().map(|job| JobDetails::of(state, job)).collect()
     }
 
     /// The jobs as announced, each with its details, in `room` bytes. Jobs that do not fit are removed from the round.
@@ -191,9 +173,8 @@ impl Round {
         unwanted: impl Fn(JobId) -> bool,
     ) -> Vec<proto::OpenJob> {
         let (mut room_again, mut announced) = (room / 2, Vec::with_capacity(self.jobs.len()));
-        for (job, JobDetails { module, payment }) in std::mem::take(&mut self.jobs).into_iter().zip(details) {
-            let module = module.map(|digest| bytes::Bytes::copy_from_slice(&digest.0)).unwrap_or_default();
-            let open = proto::OpenJob { module, payment: Some(payment), ..wire::open_job(&job, self.at) };
+        for (job, details) in std::mem::take(&mut self.jobs).into_iter().zip(details) {
+            let open = details.announced(&job, self.at);
             let size = prost::Message::encoded_len(&open) + FIELD_BYTES;
             let again = if unwanted(job.id) { size } else { 0 };
             if size <= room && again <= room_again {
@@ -258,6 +239,18 @@ pub(crate) struct JobDetails {
     payment: proto::Payment,
 }
 
+impl JobDetails {
+    pub(super) fn of(state: &State, job: &Job) -> Self {
+        let module = state.payload(job.id).and_then(|payload| wire::wasm::named(payload));
+        Self { module, payment: wire::payment(state, job) }
+    }
+
+    pub(super) fn announced(self, job: &Job, at: Timestamp) -> proto::OpenJob {
+        let module = self.module.map(|digest| bytes::Bytes::copy_from_slice(&digest.0)).unwrap_or_default();
+        proto::OpenJob { module, payment: Some(self.payment), ..wire::open_job(job, at) }
+    }
+}
+
 /// Reason for ignoring an answer to a round that this leader never announced. Honest workers never send one.
 pub(super) const INVENTED: &str = "never_announced";
 
@@ -278,24 +271,18 @@ pub(crate) fn check_round(answer: &proto::Bids, term: u64, seq: u64) -> Result<(
 pub(crate) fn parse(message: &BidMessage, announced: &BTreeMap<JobId, u32>, rtt_us: Option<u32>) -> Option<Vec<Bid>> {
     let mut named = BTreeSet::new();
     let bids = message.bids.bids.iter().map(|bid| {
-        let job = wire::job_id(&bid.job)?;
-        let known = announced.get(&job) == Some(&bid.attempt) && named.insert(job);
-        let price = wire::price_from_bytes(&bid.price)?;
-        let hourly_part = wire::price_from_bytes(&bid.hourly_part).filter(|part| *part <= price)?;
-        let (attempt, expected_ms, load_permille) = (bid.attempt, bid.expected_ms, message.bids.load_permille);
-        known.then_some(Bid {
-            job,
-            attempt,
-            worker: message.worker,
-            price,
-            hourly_part,
-            expected_ms,
-            load_permille,
-            rtt_us,
-            bills: Default::default(),
-        })
+        let bid = parse_bid(bid, message.worker, message.bids.load_permille, rtt_us)?;
+        (announced.get(&bid.job) == Some(&bid.attempt) && named.insert(bid.job)).then_some(bid)
     });
     bids.collect()
+}
+
+pub(super) fn parse_bid(bid: &proto::Bid, worker: WorkerId, load_permille: u32, rtt_us: Option<u32>) -> Option<Bid> {
+    let job = wire::job_id(&bid.job)?;
+    let price = wire::price_from_bytes(&bid.price)?;
+    let hourly_part = wire::price_from_bytes(&bid.hourly_part).filter(|part| *part <= price)?;
+    let (attempt, expected_ms, bills) = (bid.attempt, bid.expected_ms, Default::default());
+    Some(Bid { job, attempt, worker, price, hourly_part, expected_ms, load_permille, rtt_us, bills })
 }
 
 #[cfg(test)]

@@ -5,17 +5,23 @@
 //!
 //! A class that lacks money takes no place in a round. A few such classes follow the round's jobs with one job each, to
 //! learn what they need, or that prices have fallen.
+//!
+//! While few workers are free, each client's first job with a claim is in every round that has such jobs, also during its
+//! back-off. A worker may still be ending a cancelled job, and its room must then go to the job that is next.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_domain::access::ClientId;
 use ciro_domain::ledger::Funding;
 use ciro_domain::matching::Class;
 use ciro_domain::queue::ScanCursor;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
 use super::backoffs::Backoffs;
+use super::fleet::FEW;
 use super::redundancy::RedundancyGate;
 use super::room::FreeWorker;
 use super::waiting::Awaited;
@@ -34,6 +40,9 @@ pub(super) const BACKOFF_UNFIT: Duration = Duration::from_secs(1);
 /// Most classes without money in a round. Those whose need is known are offered again only at this interval.
 const UNPAID_MAX: usize = 8;
 const UNPAID_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Most unwanted jobs that join a round because they are their clients' first.
+const FIRSTS_MAX: usize = 32;
 
 #[derive(Default)]
 pub(super) struct Scan {
@@ -100,20 +109,38 @@ impl Scan {
         };
         let mut gate = RedundancyGate::among(awaited.fleet);
         let has_bidder = |job: &Job| has_uninvolved(job, &awaited.fleet.free) && awaited.has_room(job);
-        let mut wanted =
-            |job: &Job| backoffs.is_due(job, now, at) && has_bidder(job) && !is_taken(job) && gate.may_go_on(job);
+        let firsts = RefCell::new(Firsts::default());
+        let keeps_turn = |job: &Job| awaited.fleet.free.len() <= FEW && firsts.borrow().would_take(state, job);
+        let mut wanted = |job: &Job| {
+            (backoffs.is_due(job, now, at) || keeps_turn(job))
+                && has_bidder(job)
+                && !is_taken(job)
+                && gate.may_go_on(job)
+        };
         self.continued = !self.continued && !self.cut_at.is_empty();
         let cut_at = if self.continued { std::mem::take(&mut self.cut_at) } else { ScanCursor::default() };
         let mut serving = state.serving(at, class_fits, &mut wanted).within(CHECKS_MAX).since(cut_at);
         // Unwanted jobs stay at the head of their clients' queues: they get at most half of the round.
         let mut unwanted_left = jobs_max.div_ceil(2);
-        let has_share = |job: &&Arc<Job>| {
-            let is_unwanted = backoffs.was_unwanted(job.id);
-            let takes = !is_unwanted || unwanted_left > 0;
-            unwanted_left -= usize::from(is_unwanted && takes);
-            takes
-        };
-        picked.jobs = serving.by_ref().filter(has_share).take(jobs_max).cloned().collect();
+        let mut places_left = jobs_max;
+        while places_left > 0
+            && let Some(job) = serving.next()
+        {
+            let is_first = keeps_turn(job);
+            if is_first {
+                firsts.borrow_mut().0.insert(state.claimant(job));
+            }
+            match backoffs.was_unwanted(job.id) {
+                false => places_left -= 1,
+                true if is_first => {}
+                true if unwanted_left == 0 => continue,
+                true => (places_left, unwanted_left) = (places_left - 1, unwanted_left - 1),
+            }
+            picked.jobs.push(Arc::clone(job));
+        }
+        if !picked.jobs.iter().any(|job| job.spec.claim().is_some() && backoffs.is_due(job, now, at)) {
+            picked.jobs.retain(|job| backoffs.is_due(job, now, at));
+        }
         let cut_at = serving.cursor();
         if self.cut_at.is_empty() {
             self.cut_at = cut_at;
@@ -124,10 +151,21 @@ impl Scan {
             self.unpaid_due = Some(now + UNPAID_INTERVAL);
         }
         unpaid.sort_by_key(|(noted_at, ..)| *noted_at);
+        unpaid.retain(|(.., job)| backoffs.is_due(job, now, at) && state.limit_wait(job).is_none());
         let offered = unpaid.into_iter().filter(|(_, class, job)| self.classes.fits(*class, job, input) && wanted(job));
         picked.jobs.extend(offered.take(UNPAID_MAX).map(|(.., job)| Arc::clone(job)));
         self.classes.end_scan(now);
         picked
+    }
+}
+
+/// The clients whose first job with a claim is in the round.
+#[derive(Default)]
+struct Firsts(BTreeSet<ClientId>);
+
+impl Firsts {
+    fn would_take(&self, state: &State, job: &Job) -> bool {
+        job.spec.claim().is_some() && self.0.len() < FIRSTS_MAX && !self.0.contains(&state.claimant(job))
     }
 }
 

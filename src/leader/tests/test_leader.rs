@@ -30,6 +30,7 @@ pub(super) async fn start(dir: &Path, tasks: &Tasks) -> (TermContext, Raft) {
         tick: Duration::ZERO,
         lease: Duration::ZERO,
         offline_after: Duration::ZERO,
+        preempt_after: Duration::ZERO,
         announced_max: 1,
         retention: Default::default(),
         reputation: Default::default(),

@@ -1,5 +1,6 @@
 //! A worker with four slots and two cards, and jobs that need more than a slot.
 
+use ciro_domain::access::ClientId;
 use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::job::Requirements;
 use ciro_domain::resources::{FEATURE, Resources};
@@ -47,8 +48,12 @@ impl Story {
     }
 
     fn submit(&mut self, job: u8, spec: JobSpec) {
+        self.submit_for(Source::Api, job, spec);
+    }
+
+    fn submit_for(&mut self, source: Source, job: u8, spec: JobSpec) {
         let (id, payload, fingerprint) = (JobId([job; 16]), Some(fixtures::INPUT.to_vec()), Digest::default());
-        self.apply(Command::Submit(Box::new(Submit { id, spec, payload, fingerprint, source: Source::Api })));
+        self.apply(Command::Submit(Box::new(Submit { id, spec, payload, fingerprint, source })));
     }
 
     fn end(&mut self, job: u8) {
@@ -129,4 +134,37 @@ fn a_job_that_needs_an_idle_worker_gets_it_when_the_running_jobs_have_ended() {
     }
     story.end(4);
     assert_eq!(story.round()[0], 10);
+}
+
+#[test]
+fn the_gpus_that_a_large_job_has_waited_for_go_to_no_other_client() {
+    let mut story = Story::with_a_large_job();
+    story.submit_for(Source::Client(ClientId::of("eva")), 4, cards(2));
+    story.end(1);
+    assert_eq!(story.round(), [2], "eva has used nothing, so she is next by the order");
+}
+
+#[test]
+fn a_job_for_one_gpu_keeps_no_worker_from_a_client_that_is_next() {
+    let mut story = Story::new();
+    (1..=3).for_each(|job| story.submit(job, cards(1)));
+    assert_eq!(story.round(), [1, 2]);
+    story.submit(4, fixtures::spec());
+    assert_eq!((story.round(), story.planner.backfill.workers().len()), (vec![4], 1));
+    let requirements = Requirements { min_reputation: 200, ..Requirements::default() }.into();
+    story.submit_for(Source::Client(ClientId::of("eva")), 5, JobSpec { requirements, ..cards(1) });
+    story.end(1);
+    assert_eq!(story.round(), [5]);
+}
+
+#[test]
+fn a_job_keeps_its_turn_while_the_worker_is_still_ending_a_cancelled_one() {
+    let mut story = Story::new();
+    (1..=20).for_each(|job| story.submit(job, cards(1)));
+    assert_eq!(story.round(), [1, 2]);
+    story.submit_for(Source::Client(ClientId::of("eva")), 21, cards(1));
+    story.end(1);
+    let named = unwanted(&mut story.planner, &story.state, ResponseRate::InTime, story.now);
+    assert_eq!(named[0], JobId([21; 16]));
+    assert_eq!(story.round(), [21]);
 }
