@@ -17,9 +17,10 @@ use ciro_domain::feature_level::NEWEST;
 use ciro_domain::job::Source;
 use ciro_domain::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, JobId, JobSpec, LogEntry, Price, State, Timestamp, WorkerId, fixtures};
-use ciro_mesh::Identity;
+use ciro_mesh::{Audience, Identity};
 
 use super::world::START;
+use crate::market::preemption::{Answer, Request};
 use crate::sim_duties::{DutyInput, Market, is_for};
 
 pub(super) const SLOTS: u32 = 2;
@@ -71,22 +72,47 @@ impl Rounds {
 
     /// Holds one round, and commits its awards.
     pub fn auction(&mut self, bidders: &[Bidder<'_>]) {
-        let now = self.base + Duration::from_millis(self.now);
-        let beat = proto::Heartbeat { seq: self.now, started_ms: START, ..Default::default() };
-        let heard = LastHeartbeat::from_proto(beat, self.at(), now).unwrap();
-        for bidder in bidders {
-            self.heartbeats.record(bidder.identity.id(), heard.clone(), true);
-        }
+        bidders.iter().for_each(|bidder| self.hear(bidder.identity.id(), false));
+        self.round(|audience, message| {
+            let asked = bidders.iter().filter(|bidder| is_for(audience, bidder.identity.id()));
+            asked.map(|bidder| (bidder.identity.id(), bidder.answer(message))).collect()
+        });
+    }
+
+    /// Records a heartbeat.
+    pub fn hear(&mut self, worker: WorkerId, paused: bool) {
+        let beat = proto::Heartbeat { seq: self.now, started_ms: START, paused, ..Default::default() };
+        self.heartbeats.record(worker, LastHeartbeat::from_proto(beat, self.at(), self.instant()).unwrap(), true);
+    }
+
+    /// As [`Self::auction`], with the answers that `answer` gives.
+    pub fn round(&mut self, answer: impl Fn(&Audience, &proto::Announcement) -> Vec<(WorkerId, proto::Bids)>) {
+        let now = self.instant();
         let input = DutyInput { state: &self.state, heartbeats: &self.heartbeats, at: self.at(), now };
-        for (audiences, message) in self.market.open(&input, &BTreeMap::new()) {
-            for bidder in bidders.iter().filter(|bidder| is_for(&audiences, bidder.identity.id())) {
-                self.market.receive(bidder.identity.id(), bidder.answer(&message), now);
+        for (audience, message) in self.market.open(&input, &BTreeMap::new()) {
+            for (worker, bids) in answer(&audience, &message) {
+                self.market.receive(worker, bids, now);
             }
         }
         if let Some((commit_id, awards)) = self.market.close(now) {
             self.commit(awards);
             self.market.end_commit(commit_id);
         }
+    }
+
+    /// The requests about preemptions that are due.
+    pub fn preempt_requests(&mut self) -> Vec<Request> {
+        let (now, at) = (self.instant(), self.at());
+        self.market.preemptions().requests(&self.state, now, at)
+    }
+
+    pub fn reply(&mut self, &Request { worker, number, .. }: &Request, reply: Option<proto::PreemptReply>) {
+        let now = self.instant();
+        self.market.preemptions().receive(Answer { worker, number, reply, rtt_us: None }, now);
+    }
+
+    fn instant(&self) -> Instant {
+        self.base + Duration::from_millis(self.now)
     }
 }
 

@@ -12,6 +12,7 @@ use super::failure_detector::{FailureDetector, Need};
 use super::leases::{self, Leases};
 use super::market::auctioneer::{Auctioneer, Decision, OpenRound};
 use super::market::planner::PlannerInput;
+use super::market::preemption::Preemptions;
 use super::market::tailoring;
 pub(crate) use super::publish::sim::{Publisher, SimBatch as Records};
 pub(crate) use super::settle::sim as settle;
@@ -28,6 +29,7 @@ pub(crate) type Key = (JobId, u32);
 pub(crate) const WINDOW: Duration = Duration::from_millis(200);
 pub(crate) const LEASE: Duration = Duration::from_secs(9);
 pub(crate) const OFFLINE_AFTER: Duration = Duration::from_secs(4);
+pub(crate) const PREEMPT_AFTER: Duration = Duration::from_secs(600);
 const ANNOUNCED_MAX: usize = 64;
 
 /// Input of a duty.
@@ -54,13 +56,9 @@ pub(crate) struct Market {
 
 impl Market {
     pub fn new(term: u64) -> Self {
-        Self {
-            auctioneer: Auctioneer::new(term, 0, WINDOW),
-            open: None,
-            rooms: BTreeMap::new(),
-            overcommits: false,
-            reasons: vec![],
-        }
+        let mut auctioneer = Auctioneer::new(term, 0, WINDOW);
+        auctioneer.planner.preemptions.protected_for = PREEMPT_AFTER;
+        Self { auctioneer, open: None, rooms: BTreeMap::new(), overcommits: false, reasons: vec![] }
     }
 
     pub fn is_open(&self) -> bool {
@@ -142,6 +140,10 @@ impl Market {
         audit(&decisions, &self.rooms);
         let wins: Vec<_> = decisions.into_iter().flat_map(|it| it.unpayable.into_iter().chain(it.wins)).collect();
         (!wins.is_empty()).then(|| self.auctioneer.award(wins, LEASE))
+    }
+
+    pub fn preemptions(&mut self) -> &mut Preemptions {
+        &mut self.auctioneer.planner.preemptions
     }
 
     /// Notes that a commit of awards was answered or has failed.
