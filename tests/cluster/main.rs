@@ -66,6 +66,7 @@ mod partitions;
 mod paused;
 mod people;
 #[cfg(feature = "kafka")]
+mod preemption;
 mod private_fields;
 mod reads;
 mod redundancy;
