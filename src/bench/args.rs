@@ -58,6 +58,10 @@ pub struct EndToEndArgs {
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     pub payload: String,
 
+    /// CPUs that each job reserves
+    #[arg(long, value_name = "N")]
+    pub cpus: Option<f64>,
+
     /// Number of slots of all workers together; reports the share of time in which they ran jobs
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub slots: Option<u32>,
@@ -71,7 +75,7 @@ impl EndToEndArgs {
     /// The load with which other benches fill a cluster.
     pub(super) fn of(jobs: u32, kind: &str, timeout_secs: u64) -> Self {
         let (kind, payload) = (kind.to_owned(), String::new());
-        Self { clients: 4, jobs, batch: 500, kind, one_by_one: false, payload, slots: None, timeout_secs }
+        Self { clients: 4, jobs, batch: 500, kind, one_by_one: false, payload, cpus: None, slots: None, timeout_secs }
     }
 }
 

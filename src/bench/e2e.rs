@@ -33,7 +33,11 @@ const SAMPLE: usize = 500;
 
 pub(super) async fn run(args: &EndToEndArgs, cluster: &Cluster, tasks: &Tasks) -> anyhow::Result<Report> {
     let meter = CpuMeter::start(cluster).await?;
-    let timed = timed(args, &submission(&args.kind, args.payload.as_bytes()), cluster, tasks).await?;
+    let mut job = submission(&args.kind, args.payload.as_bytes());
+    if let Some(cpus) = args.cpus {
+        job["resources"] = json!({ "cpus": cpus });
+    }
+    let timed = timed(args, &job, cluster, tasks).await?;
     let Timed { ids, retries, submitted, elapsed } = timed;
     let rate =
         Report::new("e2e", parameters(args)).rate("jobs_per_sec", closed_loop::per_sec(args.jobs.into(), elapsed));
