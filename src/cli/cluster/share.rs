@@ -101,10 +101,10 @@ fn show_all(shares: &Value) -> Result<(), Failure> {
     show_visibility(shares)?;
     let headings = ["worker", "state", "GPUs", "held", "free", "free CPUs", "GPU model"];
     table("Workers", &headings, &shares["workers"], worker)?;
-    say_omitted(&shares["workers_omitted"], "other worker");
+    say_omitted(&shares["workers_omitted"], "worker");
     table("Queue", &["ahead", "job", "name", "client", "GPUs", "CPUs", "preemptible"], &shares["queue"], place)?;
     let listed = shares["queue"].as_array().map_or(0, Vec::len) as u64;
-    say_omitted(&shares["waiting"].as_u64().map(|all| all.saturating_sub(listed)).into(), "other waiting job");
+    say_omitted(&shares["waiting"].as_u64().map(|all| all.saturating_sub(listed)).into(), "waiting job");
     Ok(())
 }
 
@@ -113,7 +113,7 @@ pub fn show_holdings(shares: &Value) -> Result<(), Failure> {
     let sentences = [Some(usage(&shares["cluster"])), own_share(&shares["own"])];
     output::paragraph(&Vec::from_iter(sentences.into_iter().flatten()).join(" "))?;
     table("Clients", &["client", "GPUs", "CPUs", "preemptible", "limit"], &shares["clients"], client)?;
-    say_omitted(&shares["clients_omitted"], "other client");
+    say_omitted(&shares["clients_omitted"], "client");
     Ok(())
 }
 
@@ -186,6 +186,6 @@ fn table(title: &str, headings: &[&str], items: &Value, row: fn(&Value) -> Vec<S
 
 fn say_omitted(count: &Value, noun: &str) {
     if let Some(count @ 1..) = count.as_u64() {
-        say(&format!("and {}", counted(count, noun)));
+        say(&format!("not listed: {}", counted(count, noun)));
     }
 }
