@@ -12,7 +12,8 @@ use crate::{secs, until};
 
 /// A job writes as many bytes as its payload says, and then runs until it is stopped.
 const JOB_TYPE: &str = "[jobs.train]\ncheckpoints = true\n\
-                        command = ['sh', '-c', 'head -c $(cat) /dev/urandom >$0/model; exec sleep 600', '{outputs}']\n";
+                        command = ['sh', '-c', 'trap \"\" TERM; head -c $(cat) /dev/urandom >$0/model; sleep 600', \
+                        '{outputs}']\n";
 
 /// A client whose token may only submit.
 struct Person {
@@ -22,7 +23,8 @@ struct Person {
 
 /// Each worker has two GPUs.
 async fn lab(workers: &[&str]) -> (Cluster, [Person; 2]) {
-    let mut cluster = Cluster::start_with(1, 0, &[WITH_TOKENS, ("CIRO__FILES__STORE_MB", "2")]).await;
+    let settings = [WITH_TOKENS, ("CIRO__FILES__STORE_MB", "2"), ("CIRO__SCHEDULER__PREEMPT_AFTER_SECS", "1")];
+    let mut cluster = Cluster::start_with(1, 0, &settings).await;
     for name in workers {
         let config = format!("[worker]\nname = '{name}'\nmax_parallel_jobs = 4\nshutdown_grace_secs = 0\n{JOB_TYPE}");
         add_worker(&mut cluster, &listing(&["GPU-a", "GPU-b"]), &config);
@@ -155,6 +157,16 @@ async fn a_job_says_how_its_limit_keeps_it_waiting() {
     assert!(has_row(&cluster.cli(0, &["share", "list"]), "alice 2 0 1 GPU 1 GPU"));
     alice.api.cancel(0, &unsaved).await;
     alice.api.in_state(0, &later, "running", secs(60)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_says_on_which_worker_room_is_being_made() {
+    let (cluster, [alice, bob]) = lab(&["attic"]).await;
+    cluster.cli(0, &["share", "set", "--default", "--gpus", "1"]);
+    // The sweep ignores SIGTERM, so it gives way only after its grace.
+    alice.start(&cluster, "sweep", "--gpus 2 --preemptible --save-every 1h --save-grace 1m").await;
+    let id = bob.submit(&cluster, "thesis", "--gpus 1");
+    bob.until_told(&id, "waiting_for_resources", "preemptible jobs on worker attic are saving their work").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
