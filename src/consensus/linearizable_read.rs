@@ -8,8 +8,8 @@
 //! by its own clocks; the leader relies on two thirds of the configured lease, by its own clock. So a lease is wrong only if a
 //! voter's clock runs 1.5 times as fast as the leader's, or if the leader's whole machine is suspended, with its
 //! clock. Stopping only the process does no harm: the clock continues, and the lease is checked when the process
-//! does. A restarted voter has forgotten what it acknowledged, so with lease reads enabled it waits for the length of
-//! one lease first, see [`super::startup`].
+//! does. A restarted voter has forgotten what it acknowledged, so Raft's library lets it keep a whole lease
+//! from its start.
 
 use std::time::{Duration, Instant};
 

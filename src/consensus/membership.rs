@@ -237,7 +237,8 @@ async fn hear_all(context: &NodeContext, change: &Change, deadline: std::time::I
     loop {
         let metrics = context.metrics();
         let membership = metrics.membership_config.membership();
-        let promoted = membership.learner_ids().filter(|learner| change.promotes() && *learner == change.node());
+        let promoted =
+            membership.non_write_voter_ids().filter(|learner| change.promotes() && *learner == change.node());
         let mut asked = membership.voter_ids().chain(promoted);
         if asked.all(|member| context.has_answered(&metrics, member, ALIVE)) || clock::instant() >= deadline {
             return;

@@ -15,8 +15,7 @@ use ciro_domain::membership::MembershipError;
 use ciro_domain::{Digest, NodeId, Timestamp};
 use ciro_storage as storage;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -24,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::Error;
 use super::codec::{Blob, Encoded, decode, encode};
 use super::membership::change::{Change, Changed};
+use super::raft_messages::{Appended, VoteWanted};
 use super::trackers::state_hashes::Hashes;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
 
@@ -52,7 +52,7 @@ macro_rules! frames {
 
 frames! {
     1 Hello => Hello;
-    2 Append => AppendEntriesResponse<TypeConfig>;
+    2 Append => Appended;
     3 Ballot => VoteResponse<TypeConfig>;
     4 PreBallot => VoteResponse<TypeConfig>;
     5 Transfer => TransferLeaderResponse<TypeConfig>;
@@ -90,11 +90,11 @@ pub(super) struct Append(pub AppendEntriesRequest<TypeConfig>);
 
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct Ballot(pub VoteRequest<TypeConfig>);
+pub(super) struct Ballot(pub VoteWanted);
 
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
-pub(super) struct PreBallot(pub VoteRequest<TypeConfig>);
+pub(super) struct PreBallot(pub VoteWanted);
 
 /// Raft's request in serialisable parts.
 #[derive(Serialize, Deserialize)]

@@ -17,8 +17,8 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use openraft::errors::{NetworkError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ use tracing::warn;
 
 use super::link::{FRAME_LIMIT, Link};
 use super::messages::{Append, Ballot, Frame, PreBallot, Transfer};
-use super::runtime::own_limit;
+use super::raft_messages::{VoteWanted, follows};
 use super::snapshot::{self, Snapshot, streaming};
 use super::trackers::elections::{Elections, PATIENCE_MAX};
 use super::transport::Failure;
@@ -74,10 +74,7 @@ pub(super) struct Handle {
 }
 
 impl Handle {
-    async fn append(
-        &self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    async fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>, RpcError> {
         // This error makes Raft release the log and send a snapshot. Heartbeats have no entries and are not affected.
         let log_from = self.link.log_from.load(Ordering::Relaxed);
         if rpc.entries.first().is_some_and(|first| first.log_id.index < log_from) {
@@ -86,20 +83,23 @@ impl Handle {
             )));
         }
         let (term, sent) = (rpc.vote.leader_id.term, clock::instant());
+        let (before, last) = (rpc.prev_log_id, rpc.last_log_id());
         let answer = self.link.send(self.target, self.lane, &Append(rpc), self.limit).await;
         let answer = answer.map_err(|failure| self.rpc_error(failure, RPCTypes::AppendEntries, self.limit))?;
-        if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        let unfit = || RpcError::Network(NetworkError::from_string("the answer does not fit the request"));
+        let answer = answer.into_raft(before, last).ok_or_else(unfit)?;
+        if follows(&answer) {
             self.link.answered.record(self.target, term, sent);
         }
         Ok(answer)
     }
 
     /// Compares a member's answer with what it acknowledged before: if it has less now, it has lost data.
-    fn compare(&self, answer: &StreamAppendResult<TypeConfig>) {
+    fn compare(&self, answer: &AppendResult<TypeConfig>) {
         let mut acknowledged = self.acknowledged.lock();
         match answer {
             Ok(through) => *acknowledged = (*acknowledged).max(through.map(|id| id.index)),
-            Err(StreamAppendError::Conflict(missing)) if Some(missing.index) <= *acknowledged => {
+            Err(AppendError::Conflict { log_id: missing, .. }) if Some(missing.index) <= *acknowledged => {
                 let acknowledged = acknowledged.take();
                 warn!(
                     member = %self.target,
@@ -113,10 +113,10 @@ impl Handle {
         }
     }
 
-    /// Sends a request that must not wait behind entries. A voter answers once its vote is durable, so Raft's own
-    /// limit, which suits only fast disks, is replaced.
+    /// Sends a request that must not wait behind entries. A voter answers once its vote is durable, so the limit
+    /// suits slow disks.
     async fn control<F: Frame>(&self, frame: &F, action: RPCTypes) -> Result<F::Answer, RpcError> {
-        let sent = own_limit(self.link.send(self.target, Lane::Control, frame, PATIENCE_MAX)).await;
+        let sent = self.link.send(self.target, Lane::Control, frame, PATIENCE_MAX).await;
         sent.map_err(|failure| self.rpc_error(failure, action, PATIENCE_MAX))
     }
 
@@ -138,7 +138,7 @@ impl RaftNetworkV2<TypeConfig> for Handle {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         self.append(rpc).await
     }
 
@@ -146,7 +146,7 @@ impl RaftNetworkV2<TypeConfig> for Handle {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -162,7 +162,7 @@ impl RaftNetworkV2<TypeConfig> for Handle {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let begun = clock::instant();
-        let answer = self.control(&Ballot(rpc), RPCTypes::Vote).await?;
+        let answer = self.control(&Ballot(VoteWanted::from_raft(&rpc)), RPCTypes::Vote).await?;
         self.elections.took(begun.elapsed());
         self.elections.answer(self.target, answer.vote_granted);
         Ok(answer)
@@ -173,7 +173,7 @@ impl RaftNetworkV2<TypeConfig> for Handle {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let answer = self.control(&PreBallot(rpc), RPCTypes::Vote).await?;
+        let answer = self.control(&PreBallot(VoteWanted::from_raft(&rpc)), RPCTypes::Vote).await?;
         self.elections.answer(self.target, answer.vote_granted);
         Ok(answer)
     }

@@ -14,11 +14,8 @@ use std::time::Duration;
 use futures::stream::{self, FuturesOrdered};
 use futures::{Stream, StreamExt as _};
 use openraft::RaftTypeConfig;
-use openraft::entry::RaftEntry as _;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
-
-use super::runtime::own_limit;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
 /// One more request may be in flight for each such part of the round trip.
 const SPACING: Duration = Duration::from_millis(4);
@@ -37,39 +34,35 @@ pub(super) fn answers<C, F>(
     requests: impl Stream<Item = AppendEntriesRequest<C>> + Unpin,
     depth: impl Fn() -> usize,
     send: impl Fn(AppendEntriesRequest<C>) -> F,
-) -> impl Stream<Item = Result<StreamAppendResult<C>, RPCError<C>>>
+) -> impl Stream<Item = Result<AppendResult<C>, RPCError<C>>>
 where
     C: RaftTypeConfig,
-    F: Future<Output = Result<AppendEntriesResponse<C>, RPCError<C>>>,
+    F: Future<Output = Result<AppendResult<C>, RPCError<C>>>,
 {
     let start = (requests.fuse(), FuturesOrdered::new(), depth, send);
-    stream::unfold(Some(start), |state| {
-        own_limit(async move {
-            let (mut requests, mut in_flight, depth, send) = state?;
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(answer) = in_flight.next() => {
-                        let answer: Option<Result<StreamAppendResult<C>, _>> = answer;
-                        let answer = answer?;
-                        let goes_on = matches!(answer, Ok(Ok(_)));
-                        return Some((answer, goes_on.then_some((requests, in_flight, depth, send))));
-                    }
-                    Some(request) = requests.next(), if in_flight.len() < depth() => {
-                        let before = request.prev_log_id.clone();
-                        let last = request.entries.last().map(|entry| entry.log_id()).or(before.clone());
-                        let (may_overtake, sent) = (!in_flight.is_empty(), send(request));
-                        in_flight.push_back(async move {
-                            match sent.await {
-                                Ok(AppendEntriesResponse::Conflict) if may_overtake => None,
-                                answer => Some(answer.map(|answer| answer.into_stream_result(before, last))),
-                            }
-                        });
-                    }
-                    else => return None,
+    stream::unfold(Some(start), |state| async move {
+        let (mut requests, mut in_flight, depth, send) = state?;
+        loop {
+            tokio::select! {
+                biased;
+                Some(answer) = in_flight.next() => {
+                    let answer: Option<Result<AppendResult<C>, _>> = answer;
+                    let answer = answer?;
+                    let goes_on = matches!(answer, Ok(Ok(_)));
+                    return Some((answer, goes_on.then_some((requests, in_flight, depth, send))));
                 }
+                Some(request) = requests.next(), if in_flight.len() < depth() => {
+                    let (may_overtake, sent) = (!in_flight.is_empty(), send(request));
+                    in_flight.push_back(async move {
+                        match sent.await {
+                            Ok(Err(AppendError::Conflict { .. })) if may_overtake => None,
+                            answer => Some(answer),
+                        }
+                    });
+                }
+                else => return None,
             }
-        })
+        }
     })
 }
 
@@ -93,9 +86,13 @@ mod tests {
             leader_commit: None,
         };
         let send = |request: AppendEntriesRequest<TypeConfig>| async move {
-            let index = request.prev_log_id.unwrap().index;
-            sleep(Duration::from_millis(100 - index)).await;
-            Ok(if index == conflict_at { AppendEntriesResponse::Conflict } else { AppendEntriesResponse::Success })
+            let log_id = request.prev_log_id.unwrap();
+            sleep(Duration::from_millis(100 - log_id.index)).await;
+            Ok(if log_id.index == conflict_at {
+                Err(AppendError::Conflict { log_id, hint: None })
+            } else {
+                Ok(Some(log_id))
+            })
         };
         // The deadline of an empty sleep is the time on tokio's paused clock.
         let begun = sleep(Duration::ZERO).deadline();

@@ -3,7 +3,7 @@
 //! Only members are served, and only after a hello. An error returned here reaches the sender as a refusal, which it
 //! takes for "no effect". So an error that may follow an effect is sent as an answer instead.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use ciro_base::clock;
@@ -11,7 +11,6 @@ use ciro_base::telemetry::request;
 use ciro_domain::feature_level::ACCESS;
 use ciro_domain::{NodeId, State};
 use ciro_mesh::Lane;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
 use super::archive::fetch;
 use super::codec::Blob;
@@ -24,10 +23,10 @@ use super::messages::{
 };
 use super::proposal::Scope;
 use super::proposal_queue::CommandBatch;
+use super::raft_messages::{Appended, follows};
 use super::snapshot::install;
 use super::trackers::hand_over::Reason;
-use super::types::TypeConfig;
-use super::{Error, heartbeat, linearizable_read, membership};
+use super::{Error, linearizable_read, membership};
 use super::{
     leadership::{step_down, transfer},
     membership::join_request,
@@ -57,7 +56,6 @@ pub(super) async fn serve(client: &Handle, peer: NodeId, lane: Lane, body: Bytes
         return Err(Error::Setup("the handshake is missing".into()));
     }
     match lane {
-        Lane::Control if *kind == Append::KIND => heartbeat(context, read_request::<Append>(body)?.0).await,
         Lane::Append | Lane::Control => protocol(context, *kind, body).await,
         Lane::Snapshot => snapshot(context, peer, *kind, body).await,
         Lane::Forward => forwarded(client, peer, *kind, body).await,
@@ -67,34 +65,23 @@ pub(super) async fn serve(client: &Handle, peer: NodeId, lane: Lane, body: Bytes
     }
 }
 
-async fn heartbeat(context: &NodeContext, request: AppendEntriesRequest<TypeConfig>) -> Result<Bytes, Error> {
-    let (came, sign) = (clock::instant(), context.sign(&request));
-    let response = heartbeat::answer(&context.raft, request).await.map_err(stopped)?;
-    heard(context, &response, came, sign);
-    answer::<Append>(&response)
-}
-
-fn heard(context: &NodeContext, response: &AppendEntriesResponse<TypeConfig>, came: Instant, sign: Option<u64>) {
-    if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-        context.hear_leader(came, sign);
-    }
-}
-
 async fn protocol(context: &NodeContext, kind: u8, body: &[u8]) -> Result<Bytes, Error> {
     match kind {
         Append::KIND => {
             let request = read_request::<Append>(body)?.0;
             let (came, sign) = (clock::instant(), context.sign(&request));
             let response = context.raft.append_entries(request).await.map_err(stopped)?;
-            heard(context, &response, came, sign);
-            answer::<Append>(&response)
+            if follows(&response) {
+                context.hear_leader(came, sign);
+            }
+            answer::<Append>(&Appended::from_raft(&response))
         }
         Ballot::KIND => {
-            let request = read_request::<Ballot>(body)?.0;
+            let request = read_request::<Ballot>(body)?.0.into_raft(context.metrics().vote);
             answer::<Ballot>(&context.raft.vote(request).await.map_err(stopped)?)
         }
         PreBallot::KIND => {
-            let request = read_request::<PreBallot>(body)?.0;
+            let request = read_request::<PreBallot>(body)?.0.into_raft(context.metrics().vote);
             let response = context.raft.pre_vote(request).await.map_err(stopped)?;
             if response.vote_granted {
                 context.elections().promise();

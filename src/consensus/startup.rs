@@ -76,7 +76,6 @@ pub(super) async fn open(
     }
     transport.set_members(initial.keys().copied().collect());
 
-    wait_for_forgotten_lease(&options, pristine).await;
     let (applied, archive) = (machine.applied(), machine.archive());
     let factory = Factory { link: link.clone(), options: options.clone(), elections: log.elections().clone() };
     let raft = Node::new(node, Arc::new(config(&options)?), factory, log.clone(), machine);
@@ -124,13 +123,6 @@ pub(super) async fn open(
     Ok(context)
 }
 
-/// This node may have acknowledged a leader's lease before it stopped, and has forgotten that.
-async fn wait_for_forgotten_lease(options: &Options, pristine: bool) {
-    if options.lease_reads && !pristine {
-        start_phase("lease", tokio::time::sleep(options.configured_lease())).await;
-    }
-}
-
 /// [`open_files`], and whether the log requires tokens behind the applied state. Blocking.
 fn open_and_scan(
     store: &Store,
@@ -151,7 +143,6 @@ fn half_recovered() -> Error {
 
 fn run(context: &Arc<NodeContext>, form: Option<BTreeMap<NodeId, String>>, tasks: &Tasks) {
     tasks.spawn_until_stopped("leadership", leadership::watch(context.clone()));
-    tasks.spawn_until_stopped("heartbeats", super::heartbeat::send(context.raft.clone(), context.options.heartbeat));
     tasks.spawn_until_stopped("handshake", leadership::greet_members(context.clone()));
     tasks.spawn_until_stopped("recovery", leadership::recover(context.clone()));
     tasks.spawn_until_stopped("pause-detector", pause_detector::watch(context.clone()));
@@ -192,8 +183,6 @@ pub(super) fn config(options: &Options) -> Result<Config, Error> {
         heartbeat_interval: heartbeat,
         election_timeout_min: ms(options.draws().start),
         election_timeout_max: lease,
-        // The library would wake five times for each heartbeat: see `heartbeat::send`.
-        enable_tick: false,
         enable_elect: false,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
@@ -207,7 +196,7 @@ pub(super) fn config(options: &Options) -> Result<Config, Error> {
         allow_log_reversion: Some(true),
         replication_lag_threshold: options.snapshot_every.saturating_mul(2).saturating_add(options.keep_entries),
         install_snapshot_timeout: 120_000,
-        backoff: "50ms 100ms 200ms ...400ms".into(),
+        backoff: Some("50ms 100ms 200ms ...400ms".into()),
         ..Config::default()
     };
     config.validate().map_err(|error| Error::Setup(format!("raft timers: {error}")))

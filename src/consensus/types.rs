@@ -16,7 +16,6 @@ openraft::declare_raft_types!(
         NodeId = NodeId,
         Node = String,
         LeaderId = openraft::impls::leader_id_std::LeaderId<Self::Term, Self::NodeId>,
-        AsyncRuntime = super::runtime::Runtime,
 );
 
 pub(super) type Entry = alias::EntryOf<TypeConfig>;

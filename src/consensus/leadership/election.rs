@@ -27,7 +27,7 @@ use openraft::raft::TransferLeaderRequest;
 use tokio::time::sleep;
 
 use super::step_down;
-use crate::context::NodeContext;
+use crate::context::{NodeContext, Route};
 use crate::trackers::elections::{Candidacy, Pace, TURN};
 
 /// Interval of checks whether an election is due.
@@ -103,7 +103,8 @@ fn due(context: &NodeContext, part: Part, draw: Duration, gone_after: Option<Dur
             let (pace, turn) = pace_and_turn(context);
             let (lease, delay) = match gone_after {
                 Some(missed) => (missed + PROBES_DONE, TURN * turn),
-                None if heard.is_some() => (context.options.lease(), draw),
+                // A restarted voter keeps a whole lease for the leader that it followed.
+                None if heard.is_some() || context.route() != Route::Nowhere => (context.options.lease(), draw),
                 None => (context.options.configured_lease(), draw),
             };
             elections.due(heard, lease, delay + pace.stagger(turn), pace)

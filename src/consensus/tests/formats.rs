@@ -13,7 +13,7 @@ use ciro_domain::membership::MembershipError;
 use ciro_domain::{Applied, Command, Digest, JobId, NodeId, PeerId, Rejection, Timestamp};
 use openraft::Membership;
 use openraft::impls::leader_id_std::LeaderId;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::vote::RaftLeaderId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -26,6 +26,7 @@ use crate::messages::{
     KINDS, LeaseIndex, MemberHealthRequest, PreBallot, ReadIndex, RemoteError, SegmentRead, SnapshotBegin,
     SnapshotChunk, SnapshotEnd, StateHashRequest, Submit, Submitted, Transfer,
 };
+use crate::raft_messages::{Appended, VoteWanted};
 use crate::trackers::state_hashes::Hashes;
 use crate::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
 
@@ -139,9 +140,9 @@ fn protocol(book: &mut Book) {
         entries: entries(),
         leader_commit: Some(log_id(2, 2)),
     };
-    book.frame("append", &Append(append), &AppendEntriesResponse::Success);
-    book.order::<AppendEntriesResponse<TypeConfig>>("appended");
-    let ballot = || VoteRequest::<TypeConfig>::new(vote, Some(log_id(2, 3)));
+    book.frame("append", &Append(append), &Appended::Success);
+    book.order::<Appended>("appended");
+    let ballot = || VoteWanted::from_raft(&VoteRequest::new(vote, Some(log_id(2, 3))));
     let granted = VoteResponse::<TypeConfig>::new(vote, Some(log_id(2, 3)), true);
     book.frame("ballot", &Ballot(ballot()), &granted);
     book.frame("pre-ballot", &PreBallot(ballot()), &granted);

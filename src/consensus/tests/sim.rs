@@ -230,14 +230,10 @@ impl World {
 
     async fn start(&self, current_role: usize) {
         let (disk, incarnation) = self.with(|it| (it.disks[current_role].clone(), it.crashes[current_role]));
-        if incarnation > 0 {
-            // Like `startup::open` with lease reads enabled.
-            Runtime::sleep(settings().configured_lease()).await;
-        }
         let incarnation = Incarnation { world: self.clone(), current_role, incarnation };
         // The component that requests snapshots is not part of this simulation.
         let snapshot_policy = SnapshotPolicy::LogsSinceLast(settings().snapshot_every);
-        let config = Config { snapshot_policy, enable_tick: true, ..startup::config(&settings()).unwrap() };
+        let config = Config { snapshot_policy, ..startup::config(&settings()).unwrap() };
         let machine = Machine::open(disk.clone(), incarnation.clone());
         let log = Log { disk, incarnation: incarnation.clone() };
         let raft = Raft::new(id(incarnation.node()), Arc::new(config), Wires(incarnation.clone()), log, machine)

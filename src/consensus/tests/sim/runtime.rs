@@ -20,7 +20,6 @@ use openraft::rt::deterministic_rng::DeterministicRng;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::runtime::{Elapsed, Timeout};
 use crate::types::TypeConfig;
 
 /// Tokio's channels work without its runtime.
@@ -126,6 +125,14 @@ impl openraft::Instant for Instant {
     fn now() -> Self {
         Self(CLOCK.with(|clock| clock.now.get()))
     }
+
+    fn checked_add(&self, more: Duration) -> Option<Self> {
+        self.0.checked_add(more).map(Self)
+    }
+
+    fn checked_sub(&self, less: Duration) -> Option<Self> {
+        self.0.checked_sub(less).map(Self)
+    }
 }
 
 impl Instant {
@@ -193,6 +200,20 @@ impl Drop for Sleep {
     }
 }
 
+/// A future and its time limit.
+pub struct Timeout<F>(Pin<Box<F>>, Sleep);
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, &'static str>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.0.poll_unpin(context) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => self.1.poll_unpin(context).map(|()| Err("the time limit has passed")),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Runtime;
 
@@ -201,8 +222,8 @@ impl AsyncRuntime for Runtime {
     type JoinHandle<T: Send + 'static> = oneshot::Receiver<T>;
     type Sleep = Sleep;
     type Instant = Instant;
-    type TimeoutError = Elapsed;
-    type Timeout<R, T: Future<Output = R> + Send> = Timeout<T, Sleep>;
+    type TimeoutError = &'static str;
+    type Timeout<R, T: Future<Output = R> + Send> = Timeout<T>;
     type ThreadLocalRng = <Seeded as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <Tokio as AsyncRuntime>::Mpsc;
     type Watch = <Tokio as AsyncRuntime>::Watch;
@@ -228,12 +249,12 @@ impl AsyncRuntime for Runtime {
         Sleep((deadline.0, serial()))
     }
 
-    fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Timeout<F, Sleep> {
-        Timeout::new(future, Self::sleep(duration))
+    fn timeout<R, F: Future<Output = R> + Send>(duration: Duration, future: F) -> Timeout<F> {
+        Timeout(Box::pin(future), Self::sleep(duration))
     }
 
-    fn timeout_at<R, F: Future<Output = R> + Send>(deadline: Instant, future: F) -> Timeout<F, Sleep> {
-        Timeout::new(future, Self::sleep_until(deadline))
+    fn timeout_at<R, F: Future<Output = R> + Send>(deadline: Instant, future: F) -> Timeout<F> {
+        Timeout(Box::pin(future), Self::sleep_until(deadline))
     }
 
     fn is_panic(_: &Self::JoinError) -> bool {

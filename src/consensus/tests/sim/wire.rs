@@ -10,9 +10,7 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use openraft::errors::{NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError};
 use openraft::network::RPCOption;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AsyncRuntime as _, Instant as _};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use rand::Rng as _;
@@ -20,14 +18,14 @@ use rand::Rng as _;
 use super::runtime::{Instant, Runtime};
 use super::voter::Voter;
 use super::{Incarnation, Raft, Simulated, settings};
-use crate::runtime::own_limit;
+use crate::pipeline;
+use crate::raft_messages::follows;
 use crate::types::Vote;
-use crate::{heartbeat, pipeline};
 
 type Error = RPCError<Simulated>;
 type Snapshot = openraft::alias::SnapshotOf<Simulated, Bytes>;
 type Append = AppendEntriesRequest<Simulated>;
-type AppendAnswer = AppendEntriesResponse<Simulated>;
+type AppendAnswer = AppendResult<Simulated>;
 type Ballot = VoteRequest<Simulated>;
 
 /// Time limit for a vote, which must become durable on the other node.
@@ -60,9 +58,8 @@ impl RaftNetworkFactory<Simulated> for Wires {
 
 impl Wire {
     async fn append(&self, rpc: Append) -> Result<AppendAnswer, Error> {
-        let heartbeat = self.heartbeats;
-        let limit = if heartbeat { settings().lease() } else { settings().append_limit() };
-        self.ask(limit, |raft, incarnation| follow(raft, incarnation, rpc.clone(), heartbeat)).await
+        let limit = if self.heartbeats { settings().lease() } else { settings().append_limit() };
+        self.ask(limit, |raft, incarnation| follow(raft, incarnation, rpc.clone())).await
     }
 
     /// The transport of one message. Never completes if the message is lost.
@@ -113,14 +110,9 @@ impl Wire {
 }
 
 /// Processes an append request on the receiving node, which may have crashed since.
-async fn follow(
-    raft: Raft,
-    incarnation: Incarnation,
-    request: Append,
-    heartbeat: bool,
-) -> Result<AppendAnswer, RaftError<Simulated>> {
-    let answer = if heartbeat { heartbeat::answer(&raft, request).await } else { raft.append_entries(request).await }?;
-    if !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+async fn follow(raft: Raft, incarnation: Incarnation, request: Append) -> Result<AppendAnswer, RaftError<Simulated>> {
+    let answer = raft.append_entries(request).await?;
+    if follows(&answer) {
         incarnation.vote(Voter::hear);
     }
     Ok(answer)
@@ -149,7 +141,7 @@ impl RaftNetworkV2<Simulated> for Wire {
         &'s mut self,
         input: S,
         _: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Simulated>, Error>>, Error>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendAnswer, Error>>, Error>>
     where
         S: Stream<Item = Append> + Send + Unpin + 'static,
     {
@@ -163,11 +155,11 @@ impl RaftNetworkV2<Simulated> for Wire {
             let rpc = rpc.clone();
             async move { raft.vote(rpc).await }
         };
-        own_limit(self.ask(VOTE, ask)).await
+        self.ask(VOTE, ask).await
     }
 
     async fn pre_vote(&mut self, rpc: Ballot, _: RPCOption) -> Result<VoteResponse<Simulated>, Error> {
-        own_limit(self.ask(VOTE, |raft, incarnation| promise(raft, incarnation, rpc.clone()))).await
+        self.ask(VOTE, |raft, incarnation| promise(raft, incarnation, rpc.clone())).await
     }
 
     async fn full_snapshot(
