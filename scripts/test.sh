@@ -68,6 +68,7 @@ LEVEL3=034d0ce5dc1b461600ea204a08d235ef5157d495 # version 0.2.0
 LEVEL4=7936964166dcf9fdbc1a4de26c91ca185f7ada1d # version 0.3.0
 LEVEL5=cce18bd4efd09f94b6fefe22027157d6d258fae2 # version 0.4.0
 LEVEL6=4e0690e75044caa63b53a9414fa4c501f4dc9af3 # version 0.5.0
+LEVEL7=824fbcfa1c147b5a52c06457030709841290bae1 # version 0.6.0
 WANTED_THREADS=${RUST_TEST_THREADS:-}
 
 # As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
@@ -229,10 +230,12 @@ step_upgrade() {
   older_build "$LEVEL4" && export CIRO_TEST_LEVEL4_BUILD=$BUILD || return
   older_build "$LEVEL5" && export CIRO_TEST_LEVEL5_BUILD=$BUILD || return
   older_build "$LEVEL6" && export CIRO_TEST_LEVEL6_BUILD=$BUILD || return
+  older_build "$LEVEL7" && export CIRO_TEST_LEVEL7_BUILD=$BUILD || return
   tools=$(older_package "$LEVEL3") && export CIRO_TEST_LEVEL3_PYTHON=$tools/python || return
   tools=$(older_package "$LEVEL4") && export CIRO_TEST_LEVEL4_PYTHON=$tools/python || return
   tools=$(older_package "$LEVEL5") && export CIRO_TEST_LEVEL5_PYTHON=$tools/python || return
   tools=$(older_package "$LEVEL6") && export CIRO_TEST_LEVEL6_PYTHON=$tools/python || return
+  tools=$(older_package "$LEVEL7") && export CIRO_TEST_LEVEL7_PYTHON=$tools/python || return
   need_node && contracts/python.sh --version && CIRO_TEST_DEVNET=$(scripts/starknet.sh program) && export CIRO_TEST_DEVNET || return
   own_tests || return
   debug_programs && scripts/python.sh test -k older_worker

@@ -1,5 +1,6 @@
 //! A cluster is upgraded node by node under load, and downgraded again as long as its feature level allows that.
 
+mod elections;
 mod people;
 mod under_way;
 
@@ -97,6 +98,12 @@ async fn the_release_with_level_5_is_replaced_under_load_and_nothing_is_lost() {
 #[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
 async fn the_release_with_level_6_is_replaced_under_load_and_nothing_is_lost() {
     replace_release("CIRO_TEST_LEVEL6_BUILD", 6).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
+async fn the_release_with_level_7_is_replaced_under_load_and_nothing_is_lost() {
+    replace_release("CIRO_TEST_LEVEL7_BUILD", 7).await;
 }
 
 /// The documented upgrade, from the release whose directory is in `variable`. Nodes and workers keep their directories,

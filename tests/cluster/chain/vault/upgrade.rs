@@ -50,6 +50,12 @@ async fn chain_the_money_of_the_release_with_level_6_is_exact_after_its_upgrade(
     upgrade_with_money("CIRO_TEST_LEVEL6_BUILD", 6).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build, and starknet-devnet"]
+async fn chain_the_money_of_the_release_with_level_7_is_exact_after_its_upgrade() {
+    upgrade_with_money("CIRO_TEST_LEVEL7_BUILD", 7).await;
+}
+
 async fn upgrade_with_money(variable: &str, first_level: u32) {
     let tasks = Tasks::new();
     // The clock of this devnet is moved.

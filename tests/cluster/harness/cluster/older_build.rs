@@ -10,7 +10,7 @@ impl Cluster {
     /// Like [`Self::start`], with the programs in `build` and the configuration files that they write.
     pub async fn start_older(build: &Path, nodes: usize, workers: usize, settings: Vec<(String, String)>) -> Self {
         let mut cluster = Self::prepare(nodes, nodes, None, settings).await;
-        cluster.older_build = Some(build.to_owned());
+        cluster.take_older_build(build);
         cluster.write_configuration(programs::coordinator(), &["generate-config", "test"], "node.toml");
         let stories = fs::read_to_string(cluster.dir.path().join("worker.toml")).unwrap();
         let (_, job_types) = stories.split_at(stories.find("[jobs.").expect("workers of stories have job types"));
@@ -20,6 +20,11 @@ impl Cluster {
         fs::write(file, format!("{text}\n{job_types}")).unwrap();
         cluster.begin(workers).await;
         cluster
+    }
+
+    /// Programs that are started from now on are those in the directory `build`.
+    pub fn take_older_build(&mut self, build: &Path) {
+        self.older_build = Some(build.to_owned());
     }
 
     /// What is started from now on is of this build.
