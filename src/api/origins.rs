@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use warp::http::{HeaderMap, HeaderValue, Uri, header};
 
+use super::problem::{Code, Problem};
 use super::{Context, member_views};
 
 const ANY: &str = "*";
@@ -79,5 +80,52 @@ fn allow_member(context: &Context, request: &HeaderMap, response: &mut HeaderMap
         (header::ACCESS_CONTROL_MAX_AGE, "600"),
     ] {
         response.append(name, HeaderValue::from_static(value));
+    }
+}
+
+/// Refuses writes that a browser sends from another site's page. Other programs send no `Origin`.
+///
+/// A site can point its own host name to this node, and then its pages have the same origin as the node. So a page may
+/// only write if it was opened by an address or by `localhost`, which nobody can point elsewhere.
+pub fn same_origin(headers: &HeaderMap) -> Result<(), Problem> {
+    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
+    let of = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
+    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
+    if of.is_some() && of == host && host.is_some_and(is_fixed) {
+        return Ok(());
+    }
+    let problem = Problem::new(Code::CrossOrigin, "the request's Origin is not this node's IP address or localhost");
+    Err(problem.field("Origin"))
+}
+
+/// Whether a host, with or without a port, is an IP address or `localhost`.
+fn is_fixed(host: &str) -> bool {
+    let Ok(authority) = host.parse::<warp::http::uri::Authority>() else { return false };
+    let name = authority.host();
+    let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
+    name.eq_ignore_ascii_case("localhost") || bare.parse::<std::net::IpAddr>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_may_write_only_to_the_address_it_came_from() {
+        let asked = |origin: &str, host: &str| {
+            let mut headers = HeaderMap::new();
+            headers.insert(header::ORIGIN, origin.parse().unwrap());
+            headers.insert(header::HOST, host.parse().unwrap());
+            same_origin(&headers).is_ok()
+        };
+        for host in ["localhost", "localhost:8080", "127.0.0.1:8080", "[::1]:8080", "10.0.0.7"] {
+            assert!(asked(&format!("http://{host}"), host), "{host}");
+        }
+        assert!(!asked("http://127.0.0.1:3000", "127.0.0.1:8080"), "another port is another origin");
+        assert!(!asked("null", "127.0.0.1:8080"));
+        for host in ["evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example:8080", "[x]"] {
+            assert!(!asked(&format!("http://{host}"), host), "the owner of {host} may point it to this node");
+        }
+        assert!(same_origin(&HeaderMap::new()).is_ok(), "programs send no Origin");
     }
 }

@@ -182,7 +182,7 @@ impl Router {
         // Other sites can not know a token, and browsers do not add it by themselves.
         let is_named = || origins::is_named(&self.api.context, &inbound.path, &inbound.headers);
         if route.method != Method::GET && caller.token.is_none() && !is_named() {
-            same_origin(&inbound.headers)?;
+            origins::same_origin(&inbound.headers)?;
         }
         let seen = session::of(&inbound.headers)?;
         let query = params::check(&route.params, std::mem::take(&mut inbound.query))?;
@@ -337,29 +337,6 @@ fn as_value(node: NodeId) -> HeaderValue {
     HeaderValue::from_str(&node.to_string()).unwrap_or(HeaderValue::from_static(""))
 }
 
-/// Refuses writes that a browser sends from another site's page. Other programs send no `Origin`.
-///
-/// A site can point its own host name to this node, and then its pages have the same origin as the node. So a page may
-/// only write if it was opened by an address or by `localhost`, which nobody can point elsewhere.
-fn same_origin(headers: &HeaderMap) -> Result<(), Problem> {
-    let Some(origin) = headers.get(header::ORIGIN) else { return Ok(()) };
-    let of = origin.to_str().ok().and_then(|origin| origin.split_once("://")).map(|(_, host)| host);
-    let host = headers.get(header::HOST).and_then(|host| host.to_str().ok());
-    if of.is_some() && of == host && host.is_some_and(is_fixed) {
-        return Ok(());
-    }
-    let problem = Problem::new(Code::CrossOrigin, "the request's Origin is not this node's IP address or localhost");
-    Err(problem.field("Origin"))
-}
-
-/// Whether a host, with or without a port, is an IP address or `localhost`.
-fn is_fixed(host: &str) -> bool {
-    let Ok(authority) = host.parse::<warp::http::uri::Authority>() else { return false };
-    let name = authority.host();
-    let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
-    name.eq_ignore_ascii_case("localhost") || bare.parse::<std::net::IpAddr>().is_ok()
-}
-
 /// The node's role, and how fresh the state was. Unknown values are empty.
 fn node_headers(status: &NodeSummary, applied: u64) -> [(&'static str, String); 4] {
     [
@@ -455,25 +432,6 @@ mod tests {
         assert_eq!((told(7_000, Some(3)), told(3, Some(7_000))), (Some(7_000), Some(7_000)));
         assert_eq!(told(UNHEARD, Some(3)), None, "the leader was first heard after the state was read");
         assert_eq!((told(0, Some(3)), told(3, None)), (Some(3), None));
-    }
-
-    #[test]
-    fn a_page_may_write_only_to_the_address_it_came_from() {
-        let asked = |origin: &str, host: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::ORIGIN, origin.parse().unwrap());
-            headers.insert(header::HOST, host.parse().unwrap());
-            same_origin(&headers).is_ok()
-        };
-        for host in ["localhost", "localhost:8080", "127.0.0.1:8080", "[::1]:8080", "10.0.0.7"] {
-            assert!(asked(&format!("http://{host}"), host), "{host}");
-        }
-        assert!(!asked("http://127.0.0.1:3000", "127.0.0.1:8080"), "another port is another origin");
-        assert!(!asked("null", "127.0.0.1:8080"));
-        for host in ["evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example:8080", "[x]"] {
-            assert!(!asked(&format!("http://{host}"), host), "the owner of {host} may point it to this node");
-        }
-        assert!(same_origin(&HeaderMap::new()).is_ok(), "programs send no Origin");
     }
 
     #[test]
