@@ -35,18 +35,18 @@ pub use routes::fields::{name, within};
 pub use routes::routes;
 pub use transport::PlainHttp;
 
-use ciro_base::clock;
+use ciro_base::{caller, clock};
 use ciro_consensus as consensus;
 use ciro_domain::State;
-use ciro_domain::access::{AccessError, Caller, Identity, Right, TicketRefusal, Token, TokenSecret};
+use ciro_domain::access::{AccessError, Caller, Identity, Premises, Right, Shown, TicketRefusal, Token, TokenSecret};
 use ciro_domain::feature_level::ACCESS;
 use ciro_domain::job::Source;
 
 use self::need::decide;
 use self::rates::{Key, Rates};
-use super::Api;
 use super::problem::{Code, Problem};
 use super::shares::Holder;
+use super::{Api, catch_up};
 
 /// Reads of the newest state for tokens that this node does not know, per second.
 const UNKNOWN_TOKEN_READS: u32 = 10;
@@ -122,24 +122,45 @@ pub struct Authorized {
     pub scope: Scope,
     /// How a job is recorded that this caller submits.
     pub source: Source,
-    is_token_required: bool,
+    pub premises: Premises,
 }
 
 impl Authorized {
+    /// A caller who is not identified by a token yet: [`Self::renew`] does that.
+    fn new(caller: Caller, premises: Premises) -> Self {
+        Self { caller, token: None, scope: Scope::All, source: Source::Api, premises }
+    }
+
+    /// Runs `work`, whose commands then carry this caller and its premises.
+    pub fn acts_in<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
+        caller::scope_with(self.caller, self.premises, work)
+    }
+
     /// Whether the caller's token lets its jobs run only on trusted workers.
     pub fn needs_trusted_workers(&self, api: &Api) -> bool {
         self.token.as_ref().is_some_and(|token| api.client().read(|state| state.trust().is_required_for(token.id)))
     }
 
-    /// Decides again. The state that the answer is made from may be newer than the one in [`authorize`], because the
-    /// request waited for its body or for a fresh state.
+    /// Decides by `state` who the caller is, and what it may do. The router repeats that before it calls the handler,
+    /// because the request may have waited for its body or for a newer state.
     ///
     /// # Errors
     ///
-    /// The caller may not use the route any more.
+    /// The caller may not use the route.
     pub fn renew(&mut self, connection: &Connection, state: &State, need: Need) -> Result<(), AccessError> {
-        self.scope = decide(state.access(), state.now(), need, self.caller.identity)?;
-        self.is_token_required = state.requires_tokens();
+        let (access, now) = (state.access(), state.now());
+        let proved = self.premises.shown.map(|shown| access.proved(shown, now));
+        if let Some(proved) = &proved {
+            self.token = proved.as_ref().ok().copied().cloned();
+            self.caller.identity = self.token.as_ref().map_or(Identity::Anonymous, |token| Identity::Token(token.id));
+            self.source = self.token.as_ref().map_or(Source::Api, |token| Source::Client(connection.client_of(token)));
+        }
+        self.premises.terms = state.terms_of(self.premises.shown);
+        // A wrong token is named as the cause instead of a missing one.
+        self.scope = match (decide(access, now, need, self.caller.identity), proved) {
+            (Err(AccessError::TokenMissing), Some(Err(wrong))) => return Err(wrong),
+            (decided, _) => decided?,
+        };
         connection.begin(self.caller, need, self.scope);
         Ok(())
     }
@@ -168,7 +189,7 @@ impl Authorized {
     pub fn sees_credentials(&self, source: Source) -> bool {
         let may = |token: &Arc<Token>| token.rights.has(Right::Admin) || source == self.source;
         let is_local = matches!(self.caller.identity, Identity::Local { .. });
-        !self.is_token_required || is_local || self.token.as_ref().is_some_and(may)
+        !self.premises.terms.is_token_required || is_local || self.token.as_ref().is_some_and(may)
     }
 
     /// Whether the caller may see what goes beyond the result of a probe.
@@ -178,8 +199,7 @@ impl Authorized {
 
     #[cfg(test)]
     pub fn anonymous() -> Self {
-        let caller = Caller { identity: Identity::Anonymous, address: None };
-        Self { caller, token: None, scope: Scope::All, source: Source::Api, is_token_required: false }
+        Self::new(Caller { identity: Identity::Anonymous, address: None }, Premises::default())
     }
 }
 
@@ -189,8 +209,9 @@ pub async fn authorize(
     connection: &Connection,
     headers: &HeaderMap,
     need: Need,
+    writes: bool,
 ) -> Result<Authorized, Problem> {
-    let authorized = caller_of(api, connection, headers, need).await;
+    let authorized = caller_of(api, connection, headers, need, writes).await;
     if let Err(problem) = &authorized {
         log_refusal(api, connection, headers, problem);
     }
@@ -210,76 +231,61 @@ fn log_refusal(api: &Api, connection: &Connection, headers: &HeaderMap, problem:
     tracing::warn!(%address, ?program, code = problem.code.as_str(), "refused a call");
 }
 
-async fn caller_of(api: &Api, connection: &Connection, headers: &HeaderMap, need: Need) -> Result<Authorized, Problem> {
-    let address = transport::check(&api.limits().access, connection, headers, need)?;
-    let shown = match connection.local_user {
-        Some(user) => Ok(Identity::Local { node: api.client().summary().node, user }),
-        None => identify(api, connection, address, headers, need).await,
-    };
+async fn caller_of(
+    api: &Api,
+    connection: &Connection,
+    headers: &HeaderMap,
+    need: Need,
+    writes: bool,
+) -> Result<Authorized, Problem> {
+    let (client, address) = (api.client(), transport::check(&api.limits().access, connection, headers, need)?);
+    let local = connection.local_user.map(|user| Identity::Local { node: client.summary().node, user });
+    let header = headers.get(header::AUTHORIZATION).filter(|_| local.is_none());
+    let parsed = header.map(|header| connection.token_in(header)).transpose();
+    let (arrived_after, shown) = (client.read(State::applied), parsed.unwrap_or_default());
+    if let Some(shown) = shown {
+        look_up_if_unknown(api, address, shown, need).await?;
+    }
     // Before the state is read below: the cluster may begin to require tokens at any moment.
-    if need != Need::Open && connection.local_user.is_none() && api.client().is_token_rule_unknown() {
+    if need != Need::Open && local.is_none() && client.is_token_rule_unknown() {
         return Err(Problem::new(Code::Undecided, "this node does not know yet whether its cluster requires tokens"));
     }
-    let identity = shown.as_ref().map_or(Identity::Anonymous, |identity| *identity);
-    let (is_required, scope, token) = api.client().read(|state| {
-        let (access, now) = (state.access(), state.now());
-        let token = match identity {
-            Identity::Token(id) => access.token(id).cloned(),
-            _ => None,
-        };
-        (access.is_required(now), decide(access, now, need, identity), token)
-    });
+    let premises = Premises { arrived_after, shown, ..Premises::default() };
+    let mut caller = Authorized::new(Caller { identity: local.unwrap_or(Identity::Anonymous), address }, premises);
+    let mut allowed = client.read(|state| caller.renew(connection, state, need));
     if need != Need::Open {
-        limit_rate(api, address, identity, token.as_deref(), is_required)?;
+        limit_rate(api, &caller)?;
     }
-    // A wrong token is named as the cause instead of a missing one.
-    let scope = match (scope, shown) {
-        (Err(AccessError::TokenMissing), Err(wrong)) => return Err(wrong),
-        (decided, _) => decided?,
-    };
-    if api.limits().access.is_cut_off(api.client(), need, identity) {
+    // The token may have been renewed a moment ago on another node, or may not be required any more.
+    if writes && allowed.is_err() && catch_up::after_miss(api, arrived_after).await {
+        allowed = client.read(|state| caller.renew(connection, state, need));
+    }
+    if let (Err(AccessError::TokenMissing), Err(malformed)) = (&allowed, parsed) {
+        return Err(Problem::new(Code::TokenUnknown, malformed));
+    }
+    allowed?;
+    if api.limits().access.is_cut_off(client, need, caller.caller.identity) {
         let detail = "this node has not heard from a leader for longer than api.cut_off_secs";
         return Err(Problem::new(Code::CutOff, detail));
     }
-    let caller = Caller { identity, address };
-    connection.begin(caller, need, scope);
-    let source = token.as_ref().map_or(Source::Api, |token| Source::Client(connection.client_of(token)));
-    Ok(Authorized { caller, token, scope, source, is_token_required: is_required })
+    Ok(caller)
 }
 
-/// The identity in the `Authorization` header. A token that is not valid is an error, which counts only if the route
-/// needs a token.
-async fn identify(
-    api: &Api,
-    connection: &Connection,
-    address: Option<IpAddr>,
-    headers: &HeaderMap,
-    need: Need,
-) -> Result<Identity, Problem> {
-    let Some(header) = headers.get(header::AUTHORIZATION) else { return Ok(Identity::Anonymous) };
-    let (id, digest) = connection.token_in(header).map_err(|wrong| Problem::new(Code::TokenUnknown, wrong))?;
-    let proved = || {
-        api.client().read(|state| {
-            let (access, now) = (state.access(), state.now());
-            let token = access.valid(id, now)?;
-            if token.is_proved_by(digest, now) { Ok(Identity::Token(id)) } else { Err(AccessError::TokenUnknown) }
-        })
+/// Catches up if the route needs a token, and this one is unknown: it may have been made a moment ago on another node.
+async fn look_up_if_unknown(api: &Api, address: Option<IpAddr>, shown: Shown, need: Need) -> Result<(), Problem> {
+    let is_missed = |state: &State| {
+        let is_needed = need == Need::AlwaysAdmin || (state.requires_tokens() && need != Need::Open);
+        is_needed
+            && state.level() >= ACCESS
+            && state.access().proved(shown, state.now()) == Err(AccessError::TokenUnknown)
     };
-    let first = proved();
-    if first != Err(AccessError::TokenUnknown) {
-        return Ok(first?);
+    if api.client().read(is_missed) {
+        count_wrong_secret(api, address)?;
+        if api.access.may_look() {
+            let _ = api.client().wait_linearizable(api.limits().read_deadline).await;
+        }
     }
-    let (is_required, level) = api.client().read(|state| (state.requires_tokens(), state.level()));
-    let is_needed = need == Need::AlwaysAdmin || (is_required && need != Need::Open);
-    if level < ACCESS || !is_needed {
-        return Ok(first?);
-    }
-    count_wrong_secret(api, address)?;
-    // The token may have been made a moment ago on another node.
-    if api.access.may_look() {
-        let _ = api.client().wait_linearizable(api.limits().read_deadline).await;
-    }
-    Ok(proved()?)
+    Ok(())
 }
 
 /// Fails if too many unknown tokens or invitations came from this address.
@@ -307,16 +313,10 @@ impl Counters {
     }
 }
 
-fn limit_rate(
-    api: &Api,
-    address: Option<IpAddr>,
-    identity: Identity,
-    token: Option<&Token>,
-    is_limited: bool,
-) -> Result<(), Problem> {
-    let (key, rate) = match (identity, address) {
-        (Identity::Token(id), _) => (Key::Token(id), token.and_then(|token| token.rate).unwrap_or(0)),
-        (Identity::Anonymous, Some(address)) if is_limited => {
+fn limit_rate(api: &Api, caller: &Authorized) -> Result<(), Problem> {
+    let (key, rate) = match (caller.caller.identity, caller.caller.address) {
+        (Identity::Token(id), _) => (Key::Token(id), caller.token.as_ref().and_then(|token| token.rate).unwrap_or(0)),
+        (Identity::Anonymous, Some(address)) if caller.premises.terms.is_token_required => {
             (Key::of_address(address), api.limits().access.rate_without_token)
         }
         _ => return Ok(()),

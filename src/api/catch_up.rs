@@ -1,15 +1,18 @@
-//! Before a node says that it does not know an id, it catches up with the leader: another node may have just accepted it.
+//! A node catches up with the leader before it decides on a write, and before it says that it does not know an id:
+//! another node may have just accepted a change.
 //!
-//! Misses share a round trip, but only one that began after them. Without a leader, or after the time limit, the node
-//! answers from what it has.
+//! Requests share a round trip, but only one that began after them. Without a leader, or after the time limit, a write
+//! is refused, and a miss is answered from what the node has.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use ciro_consensus::Error;
 use ciro_domain::State;
 use tokio::sync::Mutex;
 
 use crate::Api;
+use crate::problem::Problem;
 
 /// The time limit, beside the round trips of the round under way and of the next. Each has one to the leader, and one
 /// from there to a majority.
@@ -24,8 +27,9 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Waits for a successful `round` that began after this call: its own, or that of another caller.
-    async fn join(&self, round: impl Future<Output = bool>) {
+    /// Waits for a `round` that began after this call: a successful one of another caller, or its own. Returns whether
+    /// it has succeeded.
+    async fn join(&self, round: impl Future<Output = bool>) -> bool {
         let earlier = self.begun.load(Ordering::SeqCst);
         let mut done = self.done.lock().await;
         if *done <= earlier {
@@ -34,18 +38,36 @@ impl Rounds {
                 *done = number;
             }
         }
+        *done > earlier
     }
+}
+
+/// Waits until this node has applied everything that was committed before the call.
+///
+/// # Errors
+///
+/// That takes longer than a write may.
+pub async fn before_write(api: &Api) -> Result<(), Problem> {
+    if within(api, api.limits().write_deadline).await {
+        return Ok(());
+    }
+    Err(if api.client().summary().leader.is_some() { Error::Timeout } else { Error::NoLeader }.into())
 }
 
 /// Returns whether this node has applied more than `seen` by then.
 pub async fn after_miss(api: &Api, seen: u64) -> bool {
-    let client = api.client();
-    if let Some(leader) = client.summary().leader {
-        let limit = (LIMIT + api.context.mesh.round_trip(leader) * ROUND_TRIPS).min(api.limits().read_deadline);
-        let round = async { client.wait_linearizable(limit).await.is_ok() };
-        let _ = tokio::time::timeout(limit, api.catch_up.join(round)).await;
+    if let Some(leader) = api.client().summary().leader {
+        let limit = LIMIT + api.context.mesh.round_trip(leader) * ROUND_TRIPS;
+        within(api, limit.min(api.limits().read_deadline)).await;
     }
-    client.read(State::applied) > seen
+    api.client().read(State::applied) > seen
+}
+
+/// Returns whether this node has caught up.
+async fn within(api: &Api, limit: Duration) -> bool {
+    // Boxed, or the future of every request would have room for a linearizable read.
+    let round = async { Box::pin(api.client().wait_linearizable(limit)).await.is_ok() };
+    tokio::time::timeout(limit, api.catch_up.join(round)).await.unwrap_or(false)
 }
 
 #[cfg(test)]
@@ -64,7 +86,7 @@ mod tests {
                 ended.fetch_add(1, Ordering::SeqCst);
                 true
             };
-            rounds.join(round).await;
+            assert!(rounds.join(round).await);
             ended.load(Ordering::SeqCst)
         };
         assert_eq!(tokio::join!(miss_at(0), miss_at(10), miss_at(90), miss_at(150)), (1, 2, 2, 3));

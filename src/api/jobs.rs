@@ -25,6 +25,7 @@ mod membership;
 mod narrowing;
 mod newest;
 pub(crate) mod openai;
+pub mod outdated;
 mod output;
 mod pipeline;
 pub(crate) mod progress;
@@ -115,7 +116,7 @@ fn submissions(limits: &Limits) -> Vec<Route> {
             .answers::<body::JobBody>(201, "Accepted: a majority of the voters has the job on disk")
             .answers::<body::JobBody>(200, "The job was already accepted with the same key and body")
             .located()
-            .write()
+            .submission()
             .problems(&accepted),
         Route::post(
             Right::Submit,
@@ -131,7 +132,7 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         ))
         .takes_raw(limits.batch_bytes, &["application/json", "application/x-ndjson"], vec![items, lines])
         .answers::<batch_body::BatchBody>(200, "One answer for each item, in the same order")
-        .write()
+        .submission()
         .problems(&accepted),
     ]
     .into_iter()

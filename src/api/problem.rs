@@ -339,6 +339,7 @@ impl From<Rejection> for Problem {
             Rejection::WorkersFull { .. } => Code::WorkersFull,
             Rejection::ListsFull(_) => Code::BatchesFull,
             Rejection::AboveLimit(_) => Code::AboveLimit,
+            Rejection::Outdated => Code::NotCaughtUp,
             Rejection::Invalid(_) => Code::InvalidCommand,
             Rejection::Member(denied) => return denied.into(),
             Rejection::Access(denied) => return denied.into(),

@@ -38,10 +38,21 @@ pub struct Route {
     pub fresh: bool,
     /// Whether the route shows or changes replicated state, and therefore waits for the client's session.
     pub session: bool,
+    pub effect: Effect,
     pub answers: Vec<Answer>,
     pub problems: Vec<Code>,
     pub components: Components,
     pub handler: Handler,
+}
+
+/// What a route does to the replicated state, and so how the router keeps it from deciding by an old one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Effect {
+    Read,
+    /// The node catches up with the leader before it calls the handler.
+    Write,
+    /// The handler is called at once, and again if the state was old: see [`crate::jobs::outdated`].
+    Submission,
 }
 
 #[derive(Clone, Copy)]
@@ -101,6 +112,7 @@ impl Route {
             streams_body: false,
             fresh: false,
             session,
+            effect: Effect::Read,
             answers: vec![],
             problems: vec![],
             components: vec![],
@@ -170,8 +182,16 @@ impl Route {
 
     /// Declares that the request goes through the log.
     #[must_use]
-    pub fn write(self) -> Self {
+    pub fn write(mut self) -> Self {
+        self.effect = Effect::Write;
         self.problems(&[Code::NoLeader, Code::OutcomeUnknown, Code::Overloaded, Code::InvalidCommand, Code::Conflict])
+    }
+
+    /// As [`Self::write`], for a route that only submits jobs, and decides by nothing but the caller's
+    /// [terms](ciro_domain::access::Terms).
+    #[must_use]
+    pub fn submission(self) -> Self {
+        Self { effect: Effect::Submission, ..self.write() }
     }
 
     /// Declares that the body is one JSON object.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ciro_base::tasks::Tasks;
-use ciro_base::{caller, clock, telemetry};
+use ciro_base::{clock, telemetry};
 use ciro_consensus::NodeSummary;
 use ciro_domain::access::Right;
 use ciro_domain::{NodeId, State};
@@ -16,10 +16,11 @@ use warp::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use warp::reply::Response;
 
 use super::access::{self, Connection, Need, Scope};
+use super::jobs::outdated;
 use super::jobs::read::{newest_source_of, read_any_job, source_of};
 use super::problem::{Code, Problem};
 use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
-use super::route::Route;
+use super::route::{Effect, Route};
 use super::shares::{Holder, Pool};
 use super::{
     Api, Context, addresses, catch_up, consistency, origins, params, respond, session, token_ends, web_socket,
@@ -169,7 +170,8 @@ impl Router {
         inbound: &mut Inbound,
         id: &str,
     ) -> Result<Response, Problem> {
-        let caller = access::authorize(&self.api, &inbound.connection, &inbound.headers, route.need).await?;
+        let writes = route.effect != Effect::Read;
+        let caller = access::authorize(&self.api, &inbound.connection, &inbound.headers, route.need, writes).await?;
         if !matches!(route.need, Need::Open | Need::Right(Right::Metrics)) {
             let counted = inbound.connection.count_for(caller.holder(), &self.api.connections);
             inbound.is_last = counted.is_err();
@@ -194,7 +196,7 @@ impl Router {
             Arc::make_mut(&mut headers).remove(header::RANGE);
         }
         let connection = Arc::clone(&inbound.connection);
-        let request = Request {
+        let mut request = Request {
             id: id.to_owned(),
             path,
             query,
@@ -208,20 +210,39 @@ impl Router {
         };
         if let Some(seen) = seen {
             session::follow(&self.api, seen, route.session).await?;
+            request.caller.premises.arrived_after = request.caller.premises.arrived_after.max(seen.index);
         }
         if route.fresh {
             consistency::ensure(&self.api, &request).await?;
         }
-        let may_miss = route.problems.iter().any(is_unknown_id) && request.text("consistency").is_none();
-        if route.method != Method::GET || !may_miss {
+        if route.effect == Effect::Write {
+            catch_up::before_write(&self.api).await?;
+        }
+        self.handle_at_most_twice(route, request, inbound).await
+    }
+
+    /// Calls the handler once more if a miss or a refused submission was due to an old state.
+    async fn handle_at_most_twice(
+        &self,
+        route: &Route,
+        request: Request,
+        inbound: &mut Inbound,
+    ) -> Result<Response, Problem> {
+        let is_get = route.effect == Effect::Read && route.method == Method::GET;
+        let may_miss = is_get && route.problems.iter().any(is_unknown_id) && request.text("consistency").is_none();
+        if !may_miss && route.effect != Effect::Submission {
             return self.handle(route, request, inbound).await;
         }
-        let answer = self.handle(route, request.clone(), inbound).await;
-        let is_miss = answer.as_ref().is_err_and(|problem| is_unknown_id(&problem.code));
-        if is_miss && catch_up::after_miss(&self.api, inbound.before.applied.unwrap_or(0)).await {
-            return self.handle(route, request, inbound).await;
-        }
-        answer
+        let problem = match self.handle(route, request.clone(), inbound).await {
+            Err(problem) => problem,
+            answer => return answer,
+        };
+        let may_differ = if may_miss {
+            is_unknown_id(&problem.code) && catch_up::after_miss(&self.api, inbound.before.applied.unwrap_or(0)).await
+        } else {
+            outdated::may_differ_now(&self.api, &request.caller, &problem).await
+        };
+        if may_differ { self.handle(route, request, inbound).await } else { Err(problem) }
     }
 
     /// Calls the handler, on a state that is as fresh as the request demands.
@@ -233,7 +254,8 @@ impl Router {
         self.check_job(route, &request).await?;
         let warning = request.caller.token.as_ref().and_then(|token| token_ends::for_user(token, client.log_now()));
         let asks_for_members = addresses::asks_for_members(&request);
-        let mut response = caller::scope(request.caller.caller, (route.handler)(self.api.clone(), request)).await?;
+        let caller = request.caller.clone();
+        let mut response = caller.acts_in((route.handler)(self.api.clone(), request)).await?;
         if asks_for_members && let Some(members) = addresses::members(&self.api.context).await {
             response.headers_mut().insert(addresses::HEADER, members);
         }
@@ -432,6 +454,13 @@ mod tests {
         assert_eq!((told(7_000, Some(3)), told(3, Some(7_000))), (Some(7_000), Some(7_000)));
         assert_eq!(told(UNHEARD, Some(3)), None, "the leader was first heard after the state was read");
         assert_eq!((told(0, Some(3)), told(3, None)), (Some(3), None));
+    }
+
+    #[test]
+    fn a_route_that_is_not_for_get_declares_that_it_writes() {
+        let routes = crate::routes(&Limits::default());
+        let reading = routes.iter().filter(|route| route.method != Method::GET && route.effect == Effect::Read);
+        assert_eq!(Vec::from_iter(reading.map(|route| route.path)), ["/jobs/{id}/compare", "/files/{sha256}/verify"]);
     }
 
     #[test]

@@ -5,18 +5,28 @@
 
 use std::future::Future;
 
-use ciro_domain::access::Caller;
+use ciro_domain::access::{Caller, Premises};
 
 tokio::task_local! {
-    static CALLER: Caller;
+    static CALLER: (Caller, Option<Premises>);
 }
 
 /// Runs `future` for a request of `caller`.
 pub fn scope<F: Future>(caller: Caller, future: F) -> impl Future<Output = F::Output> {
-    CALLER.scope(caller, future)
+    CALLER.scope((caller, None), future)
+}
+
+/// As [`scope`], for a request that was decided from `premises`.
+pub fn scope_with<F: Future>(caller: Caller, premises: Premises, future: F) -> impl Future<Output = F::Output> {
+    CALLER.scope((caller, Some(premises)), future)
 }
 
 /// The caller whose request this task works for.
 pub fn current() -> Option<Caller> {
-    CALLER.try_with(|caller| *caller).ok()
+    CALLER.try_with(|(caller, _)| *caller).ok()
+}
+
+/// The premises of the request that this task works for.
+pub fn premises() -> Option<Premises> {
+    CALLER.try_with(|(_, premises)| *premises).ok().flatten()
 }

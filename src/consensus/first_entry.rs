@@ -64,6 +64,7 @@ pub(super) fn is_ahead(log: &LogStore, applied: u64, newest: u32) -> io::Result<
 fn requires_tokens(command: &Command) -> bool {
     match command {
         Command::ByClient { command, .. } => requires_tokens(command),
+        Command::Decided(decided) => requires_tokens(&decided.command),
         Command::Access(AccessCommand::Require { .. }) => true,
         _ => false,
     }

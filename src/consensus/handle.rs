@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use ciro_base::{caller, clock};
-use ciro_domain::access::Caller;
+use ciro_domain::access::{Caller, Decided, Premises};
 use ciro_domain::archive::Archived;
 use ciro_domain::chain::ChainCommand;
 use ciro_domain::command::Reply;
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::feature_level::{ACCESS, RUNS};
 use ciro_domain::{Command, JobId, JobState, NodeId, State, Timestamp};
 use ciro_storage as storage;
 use tokio::sync::watch;
@@ -100,10 +100,11 @@ impl Handle {
         }
         let mut missing = caller::current();
         loop {
-            if self.read(State::level) >= ACCESS
+            let level = self.read(State::level);
+            if level >= ACCESS
                 && let Some(caller) = missing.take()
             {
-                commands = with_caller(commands, caller);
+                commands = with_caller(commands, caller, caller::premises().filter(|_| level >= RUNS));
             }
             match self.commit_all(&commands, missing.is_none(), scope, deadline).await {
                 Err(Error::LevelRaised) => {}
@@ -390,11 +391,15 @@ impl Handle {
     }
 }
 
-fn with_caller(commands: Vec<Command>, caller: Caller) -> Vec<Command> {
+fn with_caller(commands: Vec<Command>, caller: Caller, premises: Option<Premises>) -> Vec<Command> {
     let wrap = |command| {
         // Only the audit needs the address, and submissions are not audited.
         let address = caller.address.filter(|_| !matches!(command, Command::Submit(_)));
-        Command::ByClient { caller: Caller { address, ..caller }, command: Box::new(command) }
+        let caller = Caller { address, ..caller };
+        match premises {
+            Some(premises) => Command::Decided(Box::new(Decided { caller, premises, command })),
+            None => Command::ByClient { caller, command: Box::new(command) },
+        }
     };
     commands.into_iter().map(wrap).collect()
 }
@@ -449,6 +454,7 @@ pub(super) fn is_submit(command: &Command) -> bool {
         Command::Submit(_) | Command::Ingest(_) => true,
         Command::Chain(ChainCommand::EventsRead { jobs, .. }) => !jobs.is_empty(),
         Command::ByClient { command, .. } => is_submit(command),
+        Command::Decided(decided) => is_submit(&decided.command),
         _ => false,
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every node decides by this state alone. The API checks a call's right before it runs ([`Right`]). Client commands
 //! carry their [`Caller`] into the log, and `apply` checks again that the caller's token is valid at that place. So a
-//! node with an old state can not let a revoked token write.
+//! node with an old state can not let a revoked token write. From feature level 8 on they also carry their [`Premises`].
 //!
 //! Invariants
 //!
@@ -17,6 +17,8 @@
 
 mod audit;
 mod invitation;
+mod premises;
+mod refused_keys;
 mod right;
 mod ticket;
 mod token;
@@ -28,6 +30,9 @@ use serde::{Deserialize, Serialize};
 
 pub use audit::{AUDIT_MAX, AuditEntry, Caller, Identity};
 pub use invitation::{ClientSecret, INVITATION_PREFIX, Invitation, NodeAddresses};
+pub use premises::{Decided, Premises, Shown, Terms};
+pub(crate) use refused_keys::WriteKey;
+pub use refused_keys::{REFUSED_KEYS_MAX, RefusedKeys};
 pub use right::{Right, Rights};
 pub use ticket::{Grant, Holder, TICKETS_MAX, TOKEN_TTL_MS, Ticket, TicketCommand, TicketRefusal};
 pub use token::{Accounts, ClientId, Token, TokenId, TokenSecret, WorkerInvitation, is_name};
@@ -258,6 +263,7 @@ pub struct Access {
     pub(super) audit: Map<u64, Arc<AuditEntry>>,
     pub(super) tickets: Map<Digest, Arc<Ticket>>,
     pub(super) shares: Arc<crate::shares::ShareRules>,
+    pub(super) refused_keys: RefusedKeys,
 }
 
 impl Access {
@@ -313,6 +319,16 @@ impl Access {
             return Err(AccessError::TokenExpired(id));
         }
         Ok(token)
+    }
+
+    /// The token, if it is valid now and has this secret.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::valid`]. With another secret the token counts as unknown.
+    pub fn proved(&self, (id, digest): Shown, now: Timestamp) -> Result<&Arc<Token>, AccessError> {
+        let token = self.valid(id, now)?;
+        if token.is_proved_by(digest, now) { Ok(token) } else { Err(AccessError::TokenUnknown) }
     }
 
     /// Whether the caller may still write: its token is valid, or it needs none.

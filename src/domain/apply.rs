@@ -50,7 +50,7 @@ mod workers;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::access::{ClientId, TokenId};
+use super::access::{ClientId, TokenId, WriteKey};
 use super::attempt_end::End;
 use super::batches::BatchKey;
 use super::books::payouts::{Payee, PaymentId};
@@ -139,6 +139,7 @@ struct Touched {
     access: bool,
     tokens: BTreeSet<TokenId>,
     tickets: BTreeSet<Digest>,
+    refused_keys: BTreeSet<WriteKey>,
     replaced: BTreeSet<JobId>,
     lists: BTreeSet<BatchKey>,
     files: BTreeSet<FileKey>,
@@ -233,7 +234,8 @@ impl Applier<'_> {
             Command::RaiseLevel { to } => self.raise_level(*to),
             Command::SetRules(rules) => self.set_rules(rules),
             Command::MarkPartitionStuck { partition, next } => self.mark_partition_stuck(partition, *next),
-            Command::ByClient { caller, command } => self.by_client(*caller, command),
+            Command::ByClient { caller, command } => self.by_client(*caller, None, command),
+            Command::Decided(decided) => self.decided(decided),
             Command::Access(act) => self.access(act),
             Command::NoteEpochs(epochs) => self.note_epochs(epochs),
             Command::NotReady { job, attempt, worker } => self.end_attempt(*job, *attempt, *worker, End::Returned),

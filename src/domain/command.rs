@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::access::{AccessCommand, AccessError, Caller};
+use super::access::{AccessCommand, AccessError, Caller, Decided};
 use super::archive::Retain;
 use super::auction::PackedEvidence;
 use super::callback::CallbackOutcome;
@@ -212,6 +212,8 @@ pub enum Command {
         job: JobId,
         attempt: u32,
     },
+    /// Takes the place of [`Self::ByClient`] from feature level 8 on.
+    Decided(Box<Decided>),
 }
 
 impl From<FileCommand> for Command {
@@ -396,6 +398,9 @@ pub enum Rejection {
     /// See [`super::shares`].
     #[error("{0}")]
     AboveLimit(String),
+    /// See [`super::access::Premises`].
+    #[error("the caller's terms have changed since the request arrived, or a request with its key was refused")]
+    Outdated,
 }
 
 impl Rejection {
@@ -439,6 +444,7 @@ impl Rejection {
             Self::OtherUpdate => "conflict",
             Self::ListsFull(_) => "batches_full",
             Self::AboveLimit(_) => "above_limit",
+            Self::Outdated => "not_caught_up",
         }
     }
 }

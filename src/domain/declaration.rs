@@ -84,6 +84,7 @@ impl Command {
             Self::Retain(_) => (FIRST, Part::Archive),
             Self::Member(command) => (member_level(command), Part::Members),
             Self::ByClient { command, .. } => (command.level().max(ACCESS), command.part()),
+            Self::Decided(decided) => (decided.command.level().max(RUNS), decided.command.part()),
             Self::Access(command) => (access_level(command), Part::Access),
             Self::NoteEpochs(_) => (ACCESS, Part::Records),
             Self::Lot(LotCommand::Split(_) | LotCommand::Abandon(_)) => (Rule::EarlyChecks.level(), Part::Records),
@@ -139,6 +140,7 @@ impl Command {
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. }
             | Self::ByClient { .. }
+            | Self::Decided(_)
             | Self::NoteEpochs(_)
             | Self::NotReady { .. }
             | Self::Child(_)

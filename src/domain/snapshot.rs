@@ -193,6 +193,7 @@ impl State {
         }
         if self.format() >= FORMAT {
             access::write_shares(&self.access, &mut writer)?;
+            access::write_refused_keys(&self.access.refused_keys, &mut writer)?;
         }
         writer.end()
     }
@@ -401,6 +402,7 @@ fn read_last<R: Read>(
     }
     if layout >= FORMAT {
         access.shares = access::read_shares(&mut reader)?;
+        access.refused_keys = access::read_refused_keys(&mut reader)?;
     }
     reader.end().map(|()| batches)
 }

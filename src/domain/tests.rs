@@ -22,6 +22,7 @@ mod lost;
 mod market;
 mod members;
 mod money;
+mod premises;
 mod properties;
 mod queue;
 mod ranking;

@@ -92,10 +92,8 @@ pub fn command(command: &Command) -> CheckResult {
         Command::SetRules(rules) => self::rules(rules),
         Command::CalledBack { called: CallbackOutcome::GivenUp { code, .. }, .. } => name("code", code),
         Command::Member(act) => member(act),
-        Command::ByClient { command, .. } => {
-            ensure(!matches!(**command, Command::ByClient { .. }), || "a caller within another".to_owned())?;
-            self::command(command)
-        }
+        Command::ByClient { command, .. } => of_client(command),
+        Command::Decided(decided) => of_client(&decided.command),
         Command::Access(act) => access(act),
         Command::NoteEpochs(epochs) => {
             ensure(epochs.len() <= ITEMS_MAX, || format!("{} epochs, at most {ITEMS_MAX}", epochs.len()))?;
@@ -129,6 +127,11 @@ pub fn command(command: &Command) -> CheckResult {
         | Command::RaiseLevel { .. }
         | Command::Delivered { .. } => Ok(()),
     }
+}
+
+fn of_client(inner: &Command) -> Result<(), String> {
+    ensure(!matches!(inner, Command::ByClient { .. } | Command::Decided(_)), || "a caller within another".to_owned())?;
+    command(inner)
 }
 
 fn access(act: &AccessCommand) -> CheckResult {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ciro_domain::access::{Accounts, Right, Token};
 use ciro_domain::chain::Felt;
 use ciro_domain::job::Source;
-use ciro_domain::{Job, JobSpec, State};
+use ciro_domain::{Job, JobSpec};
 use ciro_submission::{FieldError, payment};
 
 use super::{Authorized, Prepaid};
@@ -24,10 +24,9 @@ impl Payer {
     /// `None`: everything is allowed, because no token is required, or because the caller uses the node's socket.
     pub fn of(api: &Api, caller: &Authorized) -> Option<Self> {
         let token = caller.token.clone()?;
-        let is_required = api.client().read(State::requires_tokens);
         let cluster = api.context.chain.as_ref().map(|chain| chain.options().account);
         let is_prepaid = Prepaid::of(api, caller).is_some();
-        is_required.then_some(Self { token, cluster, is_prepaid })
+        caller.premises.terms.is_token_required.then_some(Self { token, cluster, is_prepaid })
     }
 
     /// # Errors

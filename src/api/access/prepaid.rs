@@ -20,7 +20,7 @@ pub struct Prepaid {
 impl Prepaid {
     pub fn of(api: &Api, caller: &Authorized) -> Option<Self> {
         let token = caller.token.as_ref()?;
-        let terms = api.client().read(|state| state.prepaid_token(token.id))?;
+        let terms = caller.premises.terms.prepaid?;
         let usual = api.limits().submission_limits.settlement.and_then(|defaults| defaults.max_price);
         Some(Self { client: ClientId::of(&token.client), max_price: terms.max_price.or(usual) })
     }

@@ -165,7 +165,6 @@ async fn open(api: Api, request: Request) -> Result<Response, Problem> {
 async fn set(api: Api, request: Request) -> Result<Response, Problem> {
     let key = key_of(&api, &request).await?;
     let given: Members = parsed(&api, request.body, |body| Ok(decode::json(body)?)).await?;
-    api.client().wait_linearizable(api.limits().read_deadline).await?;
     let earlier = api.client().read(|state| state.batches().list(key.source(), &key.tag).cloned()).unwrap_or_default();
     let own = key.clone();
     let commands = move || {

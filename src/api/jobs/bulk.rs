@@ -17,7 +17,7 @@ use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, catch_up, decode, respond};
+use crate::{Api, decode, respond};
 
 /// Jobs that one request changes.
 const JOBS_MAX: usize = 1_000;
@@ -111,17 +111,8 @@ fn cursor_before(left: &[JobId]) -> Option<String> {
     Some(hex::encode(first.saturating_sub(1).to_be_bytes()))
 }
 
-/// Catches up if a named job is unknown here: another node may have just accepted it.
-async fn await_named(api: &Api, request: &Request, ids: &[JobId]) {
-    let (seen, is_missed) = api.client().read(|state| (state.applied(), ids.iter().any(|id| state.job(*id).is_none())));
-    if is_missed && request.text("consistency").is_none() {
-        catch_up::after_miss(api, seen).await;
-    }
-}
-
 async fn run(api: Api, request: Request, change: Change) -> Result<Response, Problem> {
     let ids = named(&request)?;
-    await_named(&api, &request, ids.as_deref().unwrap_or_default()).await;
     let (view, caller) = (api.client().view(), request.caller.clone());
     let is_dry = request.text("dry_run") == Some("true");
     let filter: Vec<String> = request.query.iter().map(|(name, value)| format!("{name}={value}")).collect();

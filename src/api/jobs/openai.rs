@@ -17,7 +17,7 @@ mod wishes;
 
 use std::time::Duration;
 
-use ciro_base::{caller, clock};
+use ciro_base::clock;
 use ciro_domain::access::Right;
 use ciro_domain::command::Command;
 use ciro_domain::models::ModelPath;
@@ -59,7 +59,7 @@ pub(super) fn routes(refusals: &[Code]) -> Vec<Route> {
                 vec![json!({"type": "object", "required": ["model"], "properties": fields})],
             )
             .answers_raw(200, "The model server's answer. The header X-Ciro-Job names its job", answers)
-            .write()
+            .submission()
             .problems(refusals)
             .problems(&[
                 Code::ModelNotFound,
@@ -92,12 +92,16 @@ async fn serve(api: Api, request: Request, path: ModelPath) -> Result<Response, 
     let key = clock::uuid().to_string();
     let (request, wishes) = submission::of(&api, request, path, &key).await?;
     let job = submit::id_of_key(&api, request.caller.source, "api", &key);
+    let (outcome, submitted) = oneshot::channel();
     let (head, response) = oneshot::channel();
     api.tasks.clone().spawn("model request", async move {
         match submit_patiently(&api, &request).await {
-            Ok(()) => Answer::new(api, request, job, wishes, Out::new(job, head)).deliver().await,
+            Ok(()) => {
+                drop(outcome.send(Ok(())));
+                Answer::new(api, request, job, wishes, Out::new(job, head)).deliver().await;
+            }
             Err((problem, may_exist)) => {
-                drop(head.send(errors::response(problem, &request.id)));
+                drop(outcome.send(Err(problem)));
                 if may_exist {
                     commit(&api, Command::Cancel { job, reason: "its submission was not confirmed".to_owned() }).await;
                 }
@@ -105,15 +109,14 @@ async fn serve(api: Api, request: Request, path: ModelPath) -> Result<Response, 
         }
         drop((permit, tracked));
     });
+    submitted.await.map_err(|_| stopping())??;
     response.await.map_err(|_| stopping())
 }
 
 /// The error also says whether the job may exist.
 async fn submit_patiently(api: &Api, request: &Request) -> Result<(), (Problem, bool)> {
     let (mut tries, mut may_exist) = (1..3, false);
-    while let Err(problem) =
-        caller::scope(request.caller.caller, submit::accept_one(api.clone(), request.clone())).await
-    {
+    while let Err(problem) = request.caller.acts_in(submit::accept_one(api.clone(), request.clone())).await {
         may_exist |= problem.code == Code::OutcomeUnknown;
         if problem.code != Code::OutcomeUnknown || tries.next().is_none() {
             return Err((problem, may_exist));

@@ -45,7 +45,6 @@ async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
     let old = request.job()?;
     let caller = &request.caller;
     let tag = request.text("tag").unwrap_or("rerun");
-    api.client().wait_linearizable(api.limits().read_deadline).await?;
     let level = api.client().read(State::level);
     let mut submit = read_result(&api, old, |state, job, _| submission(state, job, tag, level)).await??;
     api.client().read(|state| {

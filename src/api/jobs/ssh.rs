@@ -45,7 +45,6 @@ pub(super) fn route() -> Route {
 async fn connect(api: Api, request: Request) -> Result<Response, Problem> {
     refuse_pages(&request)?;
     let id = request.job()?;
-    api.client().wait_linearizable(api.limits().read_deadline).await?;
     let entry = read_job(&api, id, |state, job| Entry::decide(state, job, &request)).await??;
     if request.is_head {
         return Err(Problem::new(Code::InvalidHeader, "only GET opens a WebSocket"));

@@ -15,8 +15,8 @@ use super::admission::admit;
 use super::awaited::{Wait, prefers_minimal};
 use super::batch_body::{BatchBody, ItemBody};
 use super::body::JobBody;
-use super::read::{newest_source_of, read_job, unknown};
-use super::{children, secrets};
+use super::read::{read_job, source_of, unknown};
+use super::{children, outdated, secrets};
 use crate::access::{Authorized, Payer, Prepaid};
 use crate::problem::{Code, Problem};
 use crate::request::{Request, media_type};
@@ -175,14 +175,15 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
         // A retry must get the outcome of the first submission, which this node may not have applied yet.
         api.client().wait_linearizable(api.limits().read_deadline).await?;
     }
-    let shared = api.clone();
+    let (shared, keyed) = (api.clone(), key.is_some());
     let decided = move || {
         let remembers = |id| shared.client().read(|state| state.remembers(id));
-        decide(remembers, key.is_some(), |index| ids[index], items, source, &conditions)
+        decide(remembers, keyed, |index| ids[index], items, source, &conditions)
     };
     let Decided { ids, commands, refused } = api.run_blocking(decided).await?;
     let _permit = admit(&api, &request.caller, commands.len())?;
     let replies = commit(&api, commands).await?;
+    outdated::check_batch(&api, &request.caller, keyed, &replies).await?;
     let sent = ids.iter().zip(&refused).filter(|(_, refused)| refused.is_none());
     let accepted: Vec<JobId> = sent.zip(&replies).filter(|(_, reply)| reply.is_ok()).map(|((id, _), _)| *id).collect();
     accepted.iter().copied().for_each(log_submission);
@@ -320,7 +321,7 @@ pub(super) async fn note_change(api: &Api, action: &str, job: JobId, caller: &Au
     if !caller.has(Right::Operate) {
         return Ok(());
     }
-    match newest_source_of(api, job).await? {
+    match source_of(api, job).await? {
         Some(source) if caller.token.is_none() || source != caller.source => api.note(action, job.to_string()).await,
         _ => Ok(()),
     }
@@ -340,8 +341,6 @@ pub async fn cancel(api: Api, request: Request) -> Result<Response, Problem> {
 pub async fn retry(api: Api, request: Request) -> Result<Response, Problem> {
     let job = request.job()?;
     if let Some(payer) = Payer::of(&api, &request.caller) {
-        // This node may not know the job yet.
-        api.client().wait_linearizable(api.limits().read_deadline).await?;
         read_job(&api, job, |_, job| payer.check_retry(job)).await??;
     }
     note_change(&api, "job_retry", job, &request.caller).await?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::read::{newest_source_of, read_job, unknown};
+use super::read::{read_job, source_of, unknown};
 use super::submit::{commit, parsed};
 use crate::access::{Need, Prepaid};
 use crate::problem::{Code, Problem};
@@ -109,7 +109,7 @@ async fn replace(api: Api, request: Request) -> Result<Response, Problem> {
     }
     let mut has_foreign = false;
     for id in &ids {
-        let source = newest_source_of(&api, *id).await?.filter(|source| request.caller.scope.finds(*source));
+        let source = source_of(&api, *id).await?.filter(|source| request.caller.scope.finds(*source));
         has_foreign |= source.ok_or_else(|| unknown(*id))? != request.caller.source;
     }
     if has_foreign && request.caller.has(Right::Operate) {

@@ -275,7 +275,6 @@ async fn drop_many(api: Api, request: Request) -> Result<Response, Problem> {
         let detail = "select the dead letters by code or topic, or drop all of them with all=true";
         return Err(Problem::new(Code::InvalidParameter, detail).field("all"));
     }
-    api.client().wait_linearizable(limit).await?;
     let letters = api.client().read(|state| droppable(state, &request));
     let mut dropped = 0;
     for letters in letters.chunks(DROPPED_AT_ONCE) {

@@ -2,7 +2,7 @@
 
 use ciro_domain::access::AccessCommand;
 use ciro_domain::books::{BalanceChange, BooksCommand};
-use ciro_domain::feature_level::{PEOPLE, needs};
+use ciro_domain::feature_level::{PEOPLE, Rule, needs};
 use ciro_domain::ledger::{Binding, PrepaidToken};
 use ciro_domain::{Command, Digest, Price, State};
 use serde::Deserialize;
@@ -66,9 +66,11 @@ impl Budget {
             return Err(Problem::new(Code::NotAvailable, needs(PEOPLE)));
         }
         let known = api.client().read(|state| state.binding(ciro_domain::access::ClientId::of(client))?.max_price);
-        let max_price = max_price.map(|text| ciro_submission::price("max_price", text)).transpose()?.or(known);
+        let given = max_price.map(|text| ciro_submission::price("max_price", text)).transpose()?;
+        let is_kept = api.client().read(|state| state.follows(Rule::BindingKeepsPrice));
+        let max_price = if is_kept { given } else { given.or(known) };
         let usual = api.limits().submission_limits.settlement.and_then(|defaults| defaults.max_price);
-        if max_price.or(usual).is_none() {
+        if given.or(known).or(usual).is_none() {
             let detail = "a budget needs a highest price for each job, so that one bid cannot empty the balance";
             let hint = "Add --max-price, or in a request max_price.";
             return Err(Problem::new(Code::MissingField, detail).field("max_price").hint(hint));

@@ -77,7 +77,6 @@ async fn name(api: Api, request: Request) -> Result<Response, Problem> {
     let has_decimals = decimals.is_some();
     let unit = symbol.map(|symbol| currency(&symbol, decimals)).transpose()?;
     let answer = NamedUnit { unit: unit.as_ref().map(CurrencyBody::of) };
-    api.client().wait_linearizable(api.limits().read_deadline).await?;
     if let Some(unit) = unit.as_ref().filter(|_| !has_decimals) {
         api.client().read(|state| check_usual_decimals(state, unit))?;
     }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::access::{
-    AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, ClientId, Identity, LASTING_MS, NewToken, REMEMBERED_MS,
-    Right, TOKENS_MAX, TicketCommand, Token, TokenId, WORKER_INVITATIONS_MAX,
+    AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, ClientId, Decided, Identity, LASTING_MS, NewToken,
+    REMEMBERED_MS, Right, Shown, TOKENS_MAX, TicketCommand, Token, TokenId, WORKER_INVITATIONS_MAX, WriteKey,
 };
 use crate::books::BalanceChange;
 use crate::books::statements::Cause;
@@ -16,9 +16,39 @@ use crate::membership::MembershipCommand;
 use crate::reputation::is_banned;
 
 impl Applier<'_> {
+    /// Applies a client's command unless it is outdated. Only a submission depends on all terms of its caller, and only
+    /// its request can be decided again: others may have several commands.
+    pub(super) fn decided(&mut self, Decided { caller, premises, command }: &Decided) -> Reply {
+        let key = WriteKey::of(command);
+        let is_late =
+            key.is_some_and(|key| self.state.access.refused_keys.was_refused_after(key, premises.arrived_after));
+        if is_late || (matches!(command, Command::Submit(_)) && !premises.hold_in(self.state)) {
+            return Err(Rejection::Outdated);
+        }
+        let reply = self.by_client(*caller, premises.shown, command);
+        if let Some(key) = key {
+            self.note_outcome(key, &reply);
+        }
+        reply
+    }
+
+    fn note_outcome(&mut self, key: WriteKey, reply: &Reply) {
+        let keys = &mut self.state.access.refused_keys;
+        match reply {
+            // The key is used, which decides every other try.
+            Ok(_) | Err(Rejection::Conflict { .. } | Rejection::Forgotten { .. }) => {
+                self.touched.refused_keys.extend(keys.remove(key).then_some(key));
+            }
+            Err(_) => {
+                keys.add(key, self.position.index);
+                self.touched.refused_keys.insert(key);
+            }
+        }
+    }
+
     /// Applies a client's command if its caller may still write, and adds operators' actions to the audit.
-    pub(super) fn by_client(&mut self, caller: Caller, command: &Command) -> Reply {
-        let allowed = self.may_change(caller, command);
+    pub(super) fn by_client(&mut self, caller: Caller, shown: Option<Shown>, command: &Command) -> Reply {
+        let allowed = self.may_change(caller, shown, command);
         let reply = allowed.map_err(Rejection::Access).and_then(|()| self.command(command));
         let is_for_books = matches!(
             command,
@@ -34,12 +64,15 @@ impl Applier<'_> {
 
     /// Access is changed only by administrators, also while no token is required. Otherwise somebody could create a
     /// token in an open cluster, and use it after tokens became required.
-    fn may_change(&self, caller: Caller, command: &Command) -> Result<(), AccessError> {
+    fn may_change(&self, caller: Caller, shown: Option<Shown>, command: &Command) -> Result<(), AccessError> {
         let (access, now) = (&self.state.access, self.state.now);
         if matches!(command, Command::Access(AccessCommand::Ticket(TicketCommand::Exchange { .. }))) {
             return Ok(());
         }
         access.check(&caller, now)?;
+        if let (Identity::Token(_), Some(shown)) = (caller.identity, shown) {
+            access.proved(shown, now)?;
+        }
         self.check_binding(caller, command)?;
         // The operator who requires tokens must have one, and for longer than a moment.
         let requires = matches!(command, Command::Access(AccessCommand::Require { .. }));

@@ -5,7 +5,7 @@ use crate::access::{AccessError, Caller, ClientId, Identity, TOKENS_MAX};
 use crate::books::statements::{Cause, signed};
 use crate::command::Command;
 use crate::feature_level::Rule;
-use crate::ledger::Binding;
+use crate::ledger::{Binding, PrepaidToken};
 use crate::{JobId, Price};
 
 impl Applier<'_> {
@@ -13,6 +13,7 @@ impl Applier<'_> {
         let client = ClientId::of(name);
         self.ensure_client(name).map_err(AccessError::CreditRefused)?;
         self.touched.balances.insert(client);
+        let kept = self.state.binding(client).filter(|_| self.state.follows(Rule::BindingKeepsPrice));
         let ledger = &mut self.state.ledger;
         let Some(terms) = terms else { return Ok(ledger.bound.remove(&client).is_some()) };
         if !ledger.bound.contains(&client) && ledger.bound.len() >= TOKENS_MAX {
@@ -21,10 +22,11 @@ impl Applier<'_> {
         // An invited person can get credit before the first login.
         ledger.books.names.insert(client, name.clone());
         self.state.access.clients.insert(client, name.clone());
-        Ok(ledger.bound.insert(client, *terms) != Some(*terms))
+        let terms = PrepaidToken { max_price: terms.max_price.or(kept.and_then(|kept| kept.max_price)) };
+        Ok(ledger.bound.insert(client, terms) != Some(terms))
     }
 
-    /// A node that has not heard of a binding yet does not mark the job as prepaid.
+    /// A node that has not heard of a binding yet does not mark the job as prepaid. This is for commands without premises.
     pub(super) fn check_binding(&self, caller: Caller, command: &Command) -> Result<(), AccessError> {
         let (Identity::Token(token), Command::Submit(submit)) = (caller.identity, command) else { return Ok(()) };
         if submit.spec.prepaid_by().is_none() && self.state.binding_of(token).is_some() {

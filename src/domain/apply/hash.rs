@@ -58,6 +58,9 @@ impl State {
         for id in &touched.tickets {
             absorb(&mut hash, &mut buffer, &(id, self.access.ticket(*id)));
         }
+        for key in &touched.refused_keys {
+            absorb(&mut hash, &mut buffer, &(key, self.access.refused_keys.0.get(key)));
+        }
         if touched.members {
             absorb(&mut hash, &mut buffer, &self.members);
         }

@@ -1,4 +1,4 @@
-//! The sections of a snapshot with tokens, admitted workers, the audit, tickets and the limits of shares.
+//! The sections of a snapshot with tokens, admitted workers, the audit, tickets, the limits of shares and refused keys.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::stream::{Reader, Writer};
 use super::{Error, Section, damaged};
-use crate::access::{ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, TICKETS_MAX, TOKENS_MAX, Token};
+use crate::access::{
+    ADMITTED_MAX, AUDIT_MAX, Access, AuditEntry, Policy, REFUSED_KEYS_MAX, RefusedKeys, TICKETS_MAX, TOKENS_MAX, Token,
+};
 use crate::ids::WorkerId;
 use crate::kafka::Epochs;
 use crate::shares::ShareRules;
@@ -48,6 +50,7 @@ pub(super) fn read_access<R: Read>(reader: &mut Reader<'_, R>) -> Result<(Access
         clients: Default::default(),
         tickets: Default::default(),
         shares: Default::default(),
+        refused_keys: Default::default(),
         policy: head.policy.clone(),
         tokens: reader.map(Section::Tokens, head.tokens, |token: Arc<Token>| (token.id, token))?,
         admitted: reader.map(Section::Admitted, head.admitted, |worker: WorkerId| (worker, ()))?,
@@ -78,4 +81,16 @@ pub(super) fn write_shares<W: Write>(access: &Access, writer: &mut Writer<'_, W>
 pub(super) fn read_shares<R: Read>(reader: &mut Reader<'_, R>) -> Result<Arc<ShareRules>, Error> {
     let rules = reader.map(Section::ShareRules, 1, |rules: (u8, Arc<ShareRules>)| rules)?;
     rules.get(&0).cloned().ok_or_else(|| damaged("the limits of shares are missing"))
+}
+
+pub(super) fn write_refused_keys<W: Write>(keys: &RefusedKeys, writer: &mut Writer<'_, W>) -> Result<(), Error> {
+    writer.section(Section::RefusedKeyCount, std::iter::once((0u8, keys.0.len() as u64)))?;
+    writer.section(Section::RefusedKeys, keys.0.iter())
+}
+
+pub(super) fn read_refused_keys<R: Read>(reader: &mut Reader<'_, R>) -> Result<RefusedKeys, Error> {
+    let count = reader.map(Section::RefusedKeyCount, 1, |count: (u8, u64)| count)?;
+    let count = count.get(&0).filter(|count| **count < REFUSED_KEYS_MAX as u64);
+    let count = *count.ok_or_else(|| damaged("the number of refused keys is missing or too high"))?;
+    reader.map(Section::RefusedKeys, count, |entry| entry).map(RefusedKeys)
 }

@@ -69,4 +69,6 @@ pub(super) enum Section {
     ListCount = 65,
     Lists = 66,
     ShareRules = 67,
+    RefusedKeyCount = 68,
+    RefusedKeys = 69,
 }

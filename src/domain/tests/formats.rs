@@ -93,6 +93,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Batch(_) => "batch",
         Command::NoteCalls { .. } => "note_calls",
         Command::Enter { .. } => "enter",
+        Command::Decided(_) => "decided",
         Command::SetCurrency(_) => "set_currency",
     }
 }

@@ -240,7 +240,6 @@ async fn login(api: Api, request: Request) -> Result<Response, Problem> {
     if api.client().read(|state| state.access().ticket(ticket).is_none()) {
         count_wrong_secret(&api, request.caller.caller.address)?;
     }
-    api.client().wait_linearizable(api.limits().read_deadline).await?;
     let now = api.client().log_now();
     let is_new =
         |state: &State| state.access().usable_ticket(ticket, Holder::Token(token.id), now).map(|open| open.is_some());

@@ -65,7 +65,6 @@ fn unfinished(problem: Problem) -> Problem {
 async fn remove(api: Api, request: Request) -> Result<Response, Problem> {
     let name = name("name", request.path("name"))?;
     let takes_admins = request.text("admins") == Some("true");
-    api.client().wait_linearizable(api.limits().read_deadline).await?;
     let view = api.client().view();
     let is_invited = view.access().tickets().any(|ticket| ticket.name == name);
     if !is_invited && view.access().tokens_of(&name).next().is_none() {
