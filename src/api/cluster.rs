@@ -83,7 +83,7 @@ struct HandedOverBody {
     #[schema(format = DateTime)]
     at: String,
     to: String,
-    #[schema(pattern = "^(asked|stopping|slow_disk|snapshot|clock|files)$")]
+    #[schema(pattern = "^(asked|stopping|slow_disk|snapshot|clock|files|storage_full)$")]
     reason: &'static str,
     detail: String,
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use ciro_base::soft_state::UnreachableMembers;
 use ciro_chain as chain;
 use ciro_consensus as consensus;
-use ciro_domain::State;
 use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::{NodeId, State};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::http::StatusCode;
@@ -23,7 +23,7 @@ use super::request::Request;
 use super::respond;
 use super::route::Route;
 use super::status::worker_counts;
-use super::{Api, separate_cluster, token_ends};
+use super::{Api, member_views, separate_cluster, token_ends};
 use crate::access::Need;
 
 /// Silence of the leader beyond which the node is unhealthy. An ordinary election is much shorter.
@@ -85,10 +85,11 @@ impl Component {
 
 async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let status = api.client().status();
+    let full_leader = full_leader(&api, &status).await;
     let chain = || blockchain(&super::chain::Summary::of(&api.context));
     let mut components = BTreeMap::from([
         ("raft", separate_cluster(&api).unwrap_or_else(|| raft(&status))),
-        ("storage", storage(api.client().storage(), api.client().archive().missing)),
+        ("storage", storage(api.client().storage(), api.client().archive().missing, full_leader)),
         ("files", files(&api)),
         ("mesh", mesh(&api, &status)),
         ("workers", workers(&api)),
@@ -192,15 +193,25 @@ fn no_leader(status: &consensus::Status) -> Option<String> {
     Some(status.candidacy.map_or_else(|| what.to_owned(), |why| format!("{what}: {why}")))
 }
 
-fn storage(view: consensus::StorageView, missing_segments: u64) -> Component {
+/// The leader, if it is another node and has no room for new jobs.
+async fn full_leader(api: &Api, status: &consensus::Status) -> Option<NodeId> {
+    let leader = status.leader.filter(|leader| *leader != status.node)?;
+    member_views::refresh(&api.context).await;
+    member_views::is_full(&api.context, leader).then_some(leader)
+}
+
+fn storage(view: consensus::StorageView, missing_segments: u64, full_leader: Option<NodeId>) -> Component {
     let (used, free, sync) = (view.used_bytes >> 20, view.free_bytes >> 20, view.sync.p99_us / 1_000);
     let mut detail = format!("{used} MiB used, {free} MiB free, syncs take up to {sync} ms");
     if missing_segments > 0 {
         detail += &format!("; the archive lacks {}", counted(missing_segments, "segment"));
     }
+    if let Some(leader) = full_leader {
+        detail += &format!("; new jobs are refused, because the disk of leader {leader} is full: free space there");
+    }
     let condition = if view.free_bytes < view.min_free_bytes {
         Condition::Unhealthy
-    } else if view.free_bytes < view.min_free_bytes.saturating_mul(2) || missing_segments > 0 {
+    } else if view.free_bytes < view.min_free_bytes.saturating_mul(2) || missing_segments > 0 || full_leader.is_some() {
         Condition::Degraded
     } else {
         Condition::Healthy
@@ -255,7 +266,7 @@ fn mesh(api: &Api, status: &consensus::Status) -> Component {
         let what = "two processes use its key: find and stop the copy of its data directory";
         return Component::new(Condition::Degraded, format!("member {}: {what}", member.id));
     }
-    let is_dead = |member| super::member_views::is_reported_dead(&api.context, status.leader, member);
+    let is_dead = |member| member_views::is_reported_dead(&api.context, status.leader, member);
     let missing: Vec<_> =
         others.iter().filter(|member| !api.context.mesh.is_connected(member.id) || is_dead(member.id)).collect();
     let connected = format!("{} of {} other members are connected", others.len() - missing.len(), others.len());

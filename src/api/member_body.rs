@@ -74,6 +74,12 @@ pub struct StorageBody {
     sync_p99_us: u64,
 }
 
+impl StorageBody {
+    pub fn is_full(&self) -> bool {
+        self.free_bytes < self.min_free_bytes
+    }
+}
+
 impl From<consensus::StorageView> for StorageBody {
     fn from(consensus::StorageView { used_bytes, free_bytes, min_free_bytes, sync }: consensus::StorageView) -> Self {
         Self { used_bytes, free_bytes, min_free_bytes, sync_p50_us: sync.p50_us, sync_p99_us: sync.p99_us }

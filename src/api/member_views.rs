@@ -134,6 +134,11 @@ pub fn is_reported_dead(context: &Context, leader: Option<NodeId>, member: NodeI
     fresh.is_some_and(|(_, view)| view.members.iter().any(|it| it.dead == Some(true) && it.id == member.to_string()))
 }
 
+/// Whether the disk of another member was full when it last answered.
+pub fn is_full(context: &Context, member: NodeId) -> bool {
+    context.member_views.views.lock().get(&member).is_some_and(|(_, view)| view.storage.is_full())
+}
+
 /// The members, with what they and the leader have just told.
 pub fn complete_members(context: &Context, leader: Option<NodeId>) -> Vec<MemberBody> {
     let (own, mut urls) = (View::of(context), api_urls(context));

@@ -107,13 +107,13 @@ async fn a_node_with_a_full_disk_refuses_jobs_serves_reads_and_recovers() {
     let elsewhere = cluster.client.submit(leader, &cluster.client.mark(0.0)).await;
     cluster.client.ended(follower, &elsewhere.id, secs(60)).await;
 
-    cluster.nodes[leader].machine.free_space(little);
     cluster.nodes[follower].machine.free_space(None);
-    full(&cluster, follower, "the leader's").await;
-    cluster.nodes[leader].machine.free_space(None);
+    until(secs(20), "the node has room", async || {
+        (storage_health(&cluster, follower).await == "healthy").then_some(())
+    })
+    .await;
     let after = cluster.client.submit(follower, &cluster.client.mark(0.0)).await;
     cluster.client.ended(follower, &after.id, secs(60)).await;
-    assert_eq!(storage_health(&cluster, leader).await, "healthy");
 
     // A node that starts on a full disk releases its reserved space, logs that, and serves reads.
     cluster.kill(follower);
@@ -125,6 +125,38 @@ async fn a_node_with_a_full_disk_refuses_jobs_serves_reads_and_recovers() {
     assert_eq!((job.status, &job.body["state"]), (200, &"completed".into()), "a read failed");
     cluster.nodes[follower].machine.free_space(None);
     cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_with_a_full_disk_hands_over_to_the_node_with_room() {
+    let mut cluster = Cluster::start_with(3, 0, &LONG_ELECTION_TIMEOUTS).await;
+    let leader = cluster.leader().await;
+    let (also_full, with_room) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.nodes[also_full].machine.free_space(Some(100 << 20));
+    full(&cluster, also_full, "its").await;
+    cluster.nodes[leader].machine.free_space(Some(100 << 20));
+    let handed = until(secs(30), "the leader hands over", async || {
+        Some(cluster.client.get(leader, "/cluster").await?.body["handed_over"].take()).filter(Value::is_object)
+    })
+    .await;
+    assert_eq!(handed["reason"], "storage_full");
+    assert_eq!(cluster.leader().await, with_room);
+    cluster.client.submit(with_room, &cluster.client.mark(0.0)).await;
+
+    // Now no node has room, so the leader stays. A node with room, which cannot lead because of its clock, says
+    // why jobs are refused.
+    cluster.nodes[with_room].machine.free_space(Some(100 << 20));
+    cluster.until_logged(with_room, "no other voter is in a clearly better condition").await;
+    assert_eq!(cluster.leader().await, with_room);
+    cluster.nodes[leader].machine.wall_clock(3_600_000);
+    cluster.nodes[leader].machine.free_space(None);
+    until(secs(30), "the node names the full leader", async || {
+        let health = cluster.client.get(leader, "/health").await?.body["components"].take();
+        let is_named = health["storage"]["detail"].as_str()?.contains("the disk of leader");
+        let is_degraded = health["storage"]["status"] == "degraded";
+        (is_named && is_degraded).then_some(())
+    })
+    .await;
 }
 
 /// Flips a bit in the middle of the newest snapshot of `node`.
@@ -158,7 +190,8 @@ async fn until_reported_dead(cluster: &Cluster, leader: usize, dead: usize) {
 async fn a_leader_with_a_damaged_snapshot_gives_leadership_away() {
     let [min, max] = LONG_ELECTION_TIMEOUTS;
     let settings = [min, max, ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "100"), ("CIRO__CLUSTER__KEEP_ENTRIES", "0")];
-    let mut cluster = Cluster::start_with(3, 1, &settings).await;
+    let room_for_jobs = ("CIRO__CLUSTER__MIN_FREE_DISK_MB", "16");
+    let mut cluster = Cluster::start_with(3, 1, &[&settings[..], &[room_for_jobs]].concat()).await;
     let leader = cluster.leader().await;
     let late = cluster.follower().await;
     let last = cluster.client.get(late, "/cluster").await.unwrap().body["last_log_index"].as_u64().unwrap();

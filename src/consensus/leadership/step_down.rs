@@ -1,15 +1,15 @@
 //! Detection of a leader that should not lead, and the choice of a better one.
 //!
-//! Every write waits for the leader's disk. If that is slow or full, the cluster is slow, or late followers can not
-//! catch up, although another member could do better. So the leader checks itself every second. If its syncs have
-//! been slower than [`crate::Options::slow_disk`] for long enough, if it can not write or serve a
-//! snapshot or store files, or if its clock is wrong, it asks the other voters for their condition. It hands over to
-//! the one with the fastest disk that is clearly better off and has the log.
+//! Every write waits for the leader's disk. If that is slow or full, the cluster is slow, refuses jobs, or late
+//! followers can not catch up, although another member could do better. So the leader checks itself every second. If it
+//! has no room for new jobs, if its syncs have been slower than [`crate::Options::slow_disk`] for long enough, if it can
+//! not write or serve a snapshot or store files, or if its clock is wrong, it asks the other voters for their condition.
+//! It hands over to the one with the fastest disk that is clearly better off and has the log.
 //!
 //! Invariants
 //!
-//! * Leadership stays if no other voter is better off, for instance with all disks slow. That and [`COOL_DOWN`] keep
-//!   it from moving back and forth.
+//! * Leadership stays if no other voter is better off, for instance with all disks slow or full. That and [`COOL_DOWN`]
+//!   keep it from moving back and forth.
 //! * Only leadership changes: no lease of a job is revoked, no member leaves.
 
 use std::sync::Arc;
@@ -32,6 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After a hand-over, a node does not give leadership away again for this many times `slow_disk_for`.
 const COOL_DOWN: u32 = 6;
 
+/// The interval of attempts while the disk is full. It has no cool-down, because no job is accepted meanwhile.
+const FULL_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Another member's syncs must be this many times faster than the limit.
 const CLEARLY: u32 = 2;
 
@@ -45,8 +48,11 @@ const MOVE_LIMIT: Duration = Duration::from_secs(5);
 pub(crate) fn condition(context: &NodeContext) -> MemberHealth {
     let since = clock::instant().checked_sub(WINDOW);
     let stats = since.map_or_else(|| context.store.sync_stats(), |since| context.store.sync_stats_since(since));
-    let room = context.free_bytes().is_ok_and(|free| free >= context.options.min_free_bytes);
-    MemberHealth { sync_p99_us: stats.p99_us, sound: room && reason_to_step_down(context).is_none() }
+    MemberHealth { sync_p99_us: stats.p99_us, sound: has_room(context) && reason_to_step_down(context).is_none() }
+}
+
+fn has_room(context: &NodeContext) -> bool {
+    context.free_bytes().is_ok_and(|free| free >= context.options.min_free_bytes)
 }
 
 /// Checks this node's own disk. Runs as long as the node.
@@ -62,8 +68,9 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
             p99: (stats.barriers > 0).then(|| Duration::from_micros(stats.p99_us)),
         };
         let slow = watch.slow_disk(look, context.options.slow_disk, context.options.slow_disk_for);
-        let reason = slow.or_else(|| reason_to_step_down(&context).filter(|_| look.leads));
-        if let Some(reason) = reason.filter(|_| watch.may_move(look.at, context.options.slow_disk_for)) {
+        let full = (look.leads && !has_room(&context)).then_some(Reason::StorageFull);
+        let reason = full.or(slow).or_else(|| reason_to_step_down(&context).filter(|_| look.leads));
+        if let Some(reason) = reason.filter(|reason| watch.may_move(reason, look.at, context.options.slow_disk_for)) {
             let gave = give_away(&context, reason).await;
             let now = Some(clock::instant());
             (watch.tried, watch.moved) = (now, if gave { now } else { watch.moved });
@@ -71,7 +78,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
     }
 }
 
-/// A reason other than a slow disk why this node should not lead.
+/// A reason other than a slow or full disk why this node should not lead.
 fn reason_to_step_down(context: &NodeContext) -> Option<Reason> {
     let snapshot = context.snapshots.problem().map(Reason::Snapshot);
     let files = || context.file_copies.problem.lock().clone().map(Reason::Files);
@@ -120,8 +127,11 @@ impl Watch {
         (lasted >= for_long).then(|| Reason::SlowDisk(detail()))
     }
 
-    fn may_move(&self, now: Instant, for_long: Duration) -> bool {
+    fn may_move(&self, reason: &Reason, now: Instant, for_long: Duration) -> bool {
         let since = |at: Option<Instant>| at.map_or(Duration::MAX, |at| now.saturating_duration_since(at));
+        if *reason == Reason::StorageFull {
+            return since(self.tried) >= FULL_INTERVAL;
+        }
         since(self.moved) >= for_long * COOL_DOWN && since(self.tried) >= for_long
     }
 }
@@ -134,7 +144,9 @@ async fn give_away(context: &NodeContext, reason: Reason) -> bool {
     let able: Vec<NodeId> = voters.filter(|id| *id != context.node && transfer::is_close(&metrics, *id)).collect();
     let asked = join_all(able.into_iter().map(async |id| (id, ask(context, id).await))).await;
     let known = asked.into_iter().filter_map(|(id, condition)| Some((id, condition?)));
-    let Some(to) = best(known, context.options.slow_disk) else {
+    // A slow leader is better than one that refuses all jobs.
+    let limit = if reason == Reason::StorageFull { Duration::ZERO } else { context.options.slow_disk };
+    let Some(to) = best(known, limit) else {
         let (detail, reason) = (reason.detail(), reason.as_str());
         tracing::warn!(
             reason,
@@ -203,15 +215,24 @@ mod tests {
     #[test]
     fn leadership_transfers_have_a_minimum_interval() {
         let start = clock::instant();
+        let slow = Reason::SlowDisk(String::new());
         let watch = Watch { moved: Some(start), ..Watch::default() };
-        assert!(!watch.may_move(start + LONG * 5, LONG));
-        assert!(watch.may_move(start + LONG * 6, LONG));
-        assert!(Watch::default().may_move(start, LONG));
+        assert!(!watch.may_move(&slow, start + LONG * 5, LONG));
+        assert!(watch.may_move(&slow, start + LONG * 6, LONG));
+        assert!(Watch::default().may_move(&slow, start, LONG));
         let tried = Watch { tried: Some(start), ..Watch::default() };
         assert!(
-            !tried.may_move(start + LONG / 2, LONG) && tried.may_move(start + LONG, LONG),
+            !tried.may_move(&slow, start + LONG / 2, LONG) && tried.may_move(&slow, start + LONG, LONG),
             "a failed transfer must be repeated later only"
         );
+    }
+
+    #[test]
+    fn a_full_disk_does_not_wait_for_the_cool_down() {
+        let start = clock::instant();
+        let watch = Watch { moved: Some(start), tried: Some(start), ..Watch::default() };
+        let may_move = |after| watch.may_move(&Reason::StorageFull, start + after, LONG * 100);
+        assert!(!may_move(FULL_INTERVAL / 2) && may_move(FULL_INTERVAL));
     }
 
     #[test]

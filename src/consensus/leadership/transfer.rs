@@ -104,7 +104,7 @@ fn note(context: &NodeContext, to: NodeId, reason: Reason) {
         Reason::Asked | Reason::Stopping => {
             tracing::info!(%to, reason = reason.as_str(), "leadership handed over");
         }
-        Reason::SlowDisk(_) | Reason::Snapshot(_) | Reason::Clock(_) | Reason::Files(_) => {
+        Reason::SlowDisk(_) | Reason::Snapshot(_) | Reason::Clock(_) | Reason::Files(_) | Reason::StorageFull => {
             tracing::warn!(%to, reason = reason.as_str(), detail = reason.detail(), "leadership given away");
         }
     }

@@ -188,6 +188,8 @@ async fn a_leader_with_a_full_disk_refuses_only_the_new_jobs_of_a_batch() {
         cluster.start(id).await.unwrap();
     }
     let (full, other) = (cluster.ids[0], cluster.ids[1]);
+    // The leader stays, because no other voter can store files.
+    cluster.ids.iter().for_each(|id| cluster.client(*id).record_files_problem(Some("read-only".into())));
     cluster.leader().await;
     cluster.client(other).transfer_leadership(Some(full), LIMIT).await.unwrap();
 

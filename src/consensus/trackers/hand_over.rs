@@ -16,6 +16,8 @@ pub enum Reason {
     Clock(String),
     /// The node cannot store files; with the cause.
     Files(String),
+    /// Its disk has no room for new jobs, so the whole cluster refuses them.
+    StorageFull,
 }
 
 impl Reason {
@@ -28,6 +30,7 @@ impl Reason {
             Self::Snapshot(_) => "snapshot",
             Self::Clock(_) => "clock",
             Self::Files(_) => "files",
+            Self::StorageFull => "storage_full",
         }
     }
 
@@ -35,6 +38,7 @@ impl Reason {
         match self {
             Self::Asked => "requested by an operator",
             Self::Stopping => "the node is stopping",
+            Self::StorageFull => "the disk has too little free space for new jobs",
             Self::SlowDisk(why) | Self::Snapshot(why) | Self::Clock(why) | Self::Files(why) => why,
         }
     }
