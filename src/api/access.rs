@@ -37,10 +37,10 @@ pub use transport::PlainHttp;
 
 use ciro_base::{caller, clock};
 use ciro_consensus as consensus;
-use ciro_domain::State;
 use ciro_domain::access::{AccessError, Caller, Identity, Premises, Right, Shown, TicketRefusal, Token, TokenSecret};
 use ciro_domain::feature_level::ACCESS;
 use ciro_domain::job::Source;
+use ciro_domain::{State, Timestamp};
 
 use self::need::decide;
 use self::rates::{Key, Rates};
@@ -123,12 +123,14 @@ pub struct Authorized {
     /// How a job is recorded that this caller submits.
     pub source: Source,
     pub premises: Premises,
+    /// A token must also be valid at this time: see [`consensus::Handle::doubted_time`].
+    doubted_time: Option<Timestamp>,
 }
 
 impl Authorized {
     /// A caller who is not identified by a token yet: [`Self::renew`] does that.
     fn new(caller: Caller, premises: Premises) -> Self {
-        Self { caller, token: None, scope: Scope::All, source: Source::Api, premises }
+        Self { caller, token: None, scope: Scope::All, source: Source::Api, premises, doubted_time: None }
     }
 
     /// Runs `work`, whose commands then carry this caller and its premises.
@@ -149,7 +151,7 @@ impl Authorized {
     /// The caller may not use the route.
     pub fn renew(&mut self, connection: &Connection, state: &State, need: Need) -> Result<(), AccessError> {
         let (access, now) = (state.access(), state.now());
-        let proved = self.premises.shown.map(|shown| access.proved(shown, now));
+        let proved = self.premises.shown.map(|shown| access.proved(shown, now.max(self.doubted_time.unwrap_or(now))));
         if let Some(proved) = &proved {
             self.token = proved.as_ref().ok().copied().cloned();
             self.caller.identity = self.token.as_ref().map_or(Identity::Anonymous, |token| Identity::Token(token.id));
@@ -252,6 +254,7 @@ async fn caller_of(
     }
     let premises = Premises { arrived_after, shown, ..Premises::default() };
     let mut caller = Authorized::new(Caller { identity: local.unwrap_or(Identity::Anonymous), address }, premises);
+    caller.doubted_time = client.doubted_time();
     let mut allowed = client.read(|state| caller.renew(connection, state, need));
     if need != Need::Open {
         limit_rate(api, &caller)?;

@@ -171,7 +171,11 @@ fn raft(status: &consensus::Status) -> Component {
         Some(leader) if !status.ready => {
             Component::new(Condition::Degraded, format!("catching up with leader {leader}"))
         }
-        _ => Component::new(Condition::Healthy, format!("{} in term {}", status.role.as_str(), status.term)),
+        // This can last for months, so it must hide no other problem.
+        _ => match &status.log_clock {
+            Some(detail) => Component::new(Condition::Degraded, detail),
+            None => Component::new(Condition::Healthy, format!("{} in term {}", status.role.as_str(), status.term)),
+        },
     }
 }
 

@@ -260,6 +260,8 @@ impl From<consensus::Error> for Problem {
             consensus::Error::NoLeader | consensus::Error::LevelRaised => {
                 Self::new(Code::NoLeader, "no leader answered within the time limit")
             }
+            consensus::Error::ClockInDoubt(hold) => Self::new(Code::NoLeader, hold.to_string())
+                .hint("Nothing was changed. If the node's clock is right, send the request again after that time."),
             error @ consensus::Error::NeedsLevel(_) => {
                 Self::new(Code::InvalidCommand, error.to_string()).hint(ciro_submission::RAISE_LEVEL)
             }

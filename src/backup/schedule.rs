@@ -64,6 +64,10 @@ pub async fn run(service: BackupService, client: consensus::Handle, network: Str
             }
             continue;
         }
+        // A backup replaces the oldest one, and a wrong clock would make it due.
+        if client.doubted_time().is_some() {
+            continue;
+        }
         let taking = take(&service, &client, &network, &prefix, &tasks);
         let taken = ended(&service, schedule.every.max(write::LONGEST), taking).await;
         waiting = clock::instant();

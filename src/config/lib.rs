@@ -263,6 +263,7 @@ pub struct Cluster {
     /// 0 if a leader with a slow disk keeps its leadership.
     pub slow_disk_ms: u64,
     pub slow_disk_for_secs: u64,
+    pub clock_settle_secs: u64,
 }
 
 impl Cluster {

@@ -114,6 +114,7 @@ impl Config {
             new_cluster_is_closed: cluster.closed,
             slow_disk: Duration::from_millis(cluster.slow_disk_ms),
             slow_disk_for: Duration::from_secs(cluster.slow_disk_for_secs),
+            clock_settle: Duration::from_secs(cluster.clock_settle_secs),
         }
     }
 

@@ -212,6 +212,13 @@ const KEYS: &[Key] = &[
         "A leader whose disk syncs take longer than this (p99) hands leadership over. 0: never.",
     ),
     integer("cluster.slow_disk_for_secs", 1, 3_600, 10, "How long syncs must be slow before the hand-over."),
+    integer(
+        "cluster.clock_settle_secs",
+        0,
+        3_600,
+        60,
+        "How long a clock that has jumped ahead is doubted. After a stop of more than a day, writes wait this long.",
+    ),
     // scheduler
     integer("scheduler.tick_ms", 5, 5_000, 50, "Interval at which the leader looks for open jobs."),
     integer("scheduler.window_ms", 10, 60_000, 200, "How long the leader collects the bids of near workers."),

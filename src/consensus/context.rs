@@ -26,7 +26,7 @@ use super::log_store::LogStore;
 use super::snapshot::receiver::Receiver;
 use super::staleness::Freshness;
 use super::state_machine::{AppliedState, Node};
-use super::trackers::clocks::WallClocks;
+use super::trackers::clocks::{self, RealTime, Time, WallClocks};
 use super::trackers::disconnected::Disconnected;
 use super::trackers::elections::Elections;
 use super::trackers::file_copies::FileCopies;
@@ -90,7 +90,7 @@ pub(super) struct NodeContext {
     /// When a leader was last heard.
     pub heard: Mutex<Option<Instant>>,
     pub fresh: Mutex<Freshness>,
-    pub log_clock: LogClock,
+    pub log_clock: Mutex<LogClock>,
     pub wall_clocks: WallClocks,
     pub pause_detector: PauseDetector,
     pub snapshots: Arc<Snapshots>,
@@ -332,13 +332,27 @@ impl NodeContext {
         }
     }
 
+    pub fn time(&self) -> Time {
+        self.wall_clocks.time(self.applied.now())
+    }
+
     /// The time stamp for the next log entry: never before the previous one, and always advancing.
     pub fn log_now(&self) -> Timestamp {
-        match self.wall_clocks.reading() {
-            (wall, true) => self.log_clock.now(self.applied.now().max(wall)),
-            // No entry is stamped with a time that nothing confirms, and the log's clock must not keep it.
-            (wall, false) => self.log_clock.now(self.applied.now()).max(wall),
+        let log = self.applied.now();
+        let time = self.wall_clocks.time(log);
+        let advance = |agreed| self.log_clock.lock().advance(agreed, log, self.applied.has_runs(), clock::instant());
+        if time.hold.is_some() {
+            advance(log)
+        } else if time.is_confirmed && log.0 > 0 {
+            advance(time.agreed)
+        } else {
+            // The log's clock must not keep a time that was compared with no other clock, or with no entry.
+            advance(log).max(time.agreed)
         }
+    }
+
+    pub fn real_time(&self) -> RealTime {
+        clocks::real_time(self.log_now(), self.time().agreed)
     }
 
     /// Bytes free on disk, at most [`FREE_SPACE_INTERVAL`] old.

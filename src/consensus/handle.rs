@@ -21,7 +21,7 @@ use super::first_entry;
 use super::leadership::transfer;
 use super::proposal::Scope;
 use super::proposal_queue::{CommandBatch, ProposalQueue, RECORD_BYTES};
-use super::trackers::clocks::{self, RealTime};
+use super::trackers::clocks::RealTime;
 use super::trackers::hand_over::HandedOver;
 use super::{
     ArchiveView, Committed, Ends, Error, Leadership, NodeSummary, SegmentFile, Status, StorageView, Unreadable,
@@ -174,7 +174,18 @@ impl Handle {
     }
 
     pub fn real_time(&self) -> RealTime {
-        clocks::real_time(self.context.log_now(), self.context.wall_clocks.now())
+        self.context.real_time()
+    }
+
+    /// What the clocks show, if that was far ahead of the log at a start or a jump, and may still turn out to be wrong.
+    pub fn doubted_time(&self) -> Option<Timestamp> {
+        self.context.time().doubted
+    }
+
+    /// The time by which files and finished jobs expire: the earlier one, if clocks disagree.
+    pub fn deletion_time(&self) -> Timestamp {
+        let log = self.log_now();
+        self.context.time().for_deletion(log)
     }
 
     /// Reads this node's applied state. Keep `look` short: `apply` waits meanwhile.

@@ -70,12 +70,12 @@ pub use feature_level::Raised;
 pub use handle::Handle;
 pub use handshake::incarnation_after_restore;
 #[cfg(any(test, feature = "testing"))]
-pub use log_clock::advance;
+pub use log_clock::LogClock;
 pub use membership::change::{Change, Changed};
 pub use membership::formation::Formation;
 pub use membership::{Invited, even_voters};
 pub use recovery::{Findings, Segments, Survivor, found, survey};
-pub use trackers::clocks::RealTime;
+pub use trackers::clocks::{Hold, RealTime};
 pub use trackers::elections::Candidacy;
 pub use trackers::file_copies::ScarceFiles;
 pub use trackers::hand_over::{HandedOver, Reason};
@@ -105,6 +105,9 @@ pub enum Error {
     /// No effect; safe to retry later.
     #[error("too many commands are in flight")]
     Overloaded,
+    /// No effect; safe to retry later.
+    #[error("{0}")]
+    ClockInDoubt(Hold),
     /// The commands may or may not take effect.
     #[error("the outcome is unknown: {0}")]
     Unknown(String),
@@ -199,6 +202,8 @@ pub struct Status {
     pub silence: Option<Duration>,
     /// How this node's clock differs from that of most members.
     pub clock: Option<String>,
+    /// How the log's clock differs from the members' time.
+    pub log_clock: Option<String>,
     /// Outcome of this node's last candidacy, unless it has heard a leader since.
     pub candidacy: Option<Candidacy>,
     /// The reason why this node belongs to no cluster yet.
@@ -299,6 +304,8 @@ pub struct Options {
     /// A leader whose p99 sync time exceeds this for `slow_disk_for` hands leadership over. 0: never.
     pub slow_disk: Duration,
     pub slow_disk_for: Duration,
+    /// How long a clock that is far ahead of the log after a start or a jump must stay there to be accepted.
+    pub clock_settle: Duration,
 }
 
 /// The disk, as health and metrics show it.

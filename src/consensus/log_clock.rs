@@ -4,75 +4,74 @@
 //! runs backwards, so with wall clocks alone it would stop until they have caught up, and nothing would become due
 //! meanwhile. Instead, this clock continues from the latest known time at 90 % of the true speed, until the wall
 //! clock is ahead again.
+//!
+//! Bills are limited by the time that has passed in the log. So a clock that is far ahead has the true speed while
+//! jobs run.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use ciro_base::clock;
 use ciro_domain::Timestamp;
-use parking_lot::Mutex;
+
+use super::trackers::clocks::real_time;
 
 #[derive(Default)]
-pub(super) struct LogClock {
-    /// The last time that was taken from `outside`, and when. Later times are computed from it, so that no fraction
-    /// is lost between calls.
-    anchor: Mutex<Option<(Timestamp, Instant)>>,
+pub struct LogClock {
+    /// The last time, with its fraction of a millisecond, and when it was read.
+    last: Option<(Duration, Instant)>,
 }
 
 impl LogClock {
-    /// The current time, never before the last returned one. `outside`: the later one of the members' time and the
-    /// state's.
-    pub fn now(&self, outside: Timestamp) -> Timestamp {
-        let mut anchor = self.anchor.lock();
-        advance(&mut anchor, outside, clock::instant())
+    /// The time at the instant `at`. It is never before the last one, the members' time `agreed`, or that of the
+    /// newest entry, `log`.
+    pub fn advance(&mut self, agreed: Timestamp, log: Timestamp, has_runs: bool, at: Instant) -> Timestamp {
+        let continued = self.last.map_or(Duration::ZERO, |(time, since)| {
+            let elapsed = at.saturating_duration_since(since);
+            let is_far_ahead = real_time(timestamp(time), agreed).clock_skew_ms > 0;
+            time + if has_runs && is_far_ahead { elapsed } else { elapsed * 9 / 10 }
+        });
+        let time = continued.max(Duration::from_millis(agreed.max(log).0));
+        self.last = Some((time, at));
+        timestamp(time)
     }
 }
 
-/// One step of the clock: `outside` is the time known at the instant `at`.
-pub fn advance(anchor: &mut Option<(Timestamp, Instant)>, outside: Timestamp, at: Instant) -> Timestamp {
-    let going_on = anchor.map(|(time, since)| {
-        let elapsed = at.saturating_duration_since(since).as_millis();
-        time.after_ms(u64::try_from(elapsed * 9 / 10).unwrap_or(u64::MAX))
-    });
-    match going_on {
-        Some(time) if time >= outside => time,
-        _ => {
-            *anchor = Some((outside, at));
-            outside
-        }
-    }
+fn timestamp(since_epoch: Duration) -> Timestamp {
+    Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use ciro_base::clock;
 
-    use super::{Timestamp, advance, clock};
+    use super::*;
 
-    #[test]
-    fn time_advances_while_the_wall_clock_is_behind() {
-        let begun = clock::instant();
-        let mut anchor = None;
-        let ahead = Timestamp(1_000_000);
-        let mut last = advance(&mut anchor, ahead, begun);
-        assert_eq!(last, ahead);
-        // Called far more often than once in a millisecond, with a wall clock that is an hour behind.
-        for micros in (0..10_000_000).step_by(137) {
-            let time = advance(&mut anchor, Timestamp(micros / 1_000), begun + Duration::from_micros(micros));
+    /// The milliseconds that pass in 10 s on a clock that is ahead, and is read far more often than once in a millisecond.
+    fn passed_ms(ahead_ms: u64, has_runs: bool) -> u64 {
+        let (begun, mut clock, log) = (clock::instant(), LogClock::default(), Timestamp(ahead_ms));
+        let mut last = log;
+        for micros in (0..=10_000_000).step_by(125) {
+            let time = clock.advance(Timestamp(micros / 1_000), log, has_runs, begun + Duration::from_micros(micros));
             assert!(time >= last, "{time:?} after {last:?}");
             last = time;
         }
-        let gone = last.since(ahead);
-        assert!((8_990..=9_000).contains(&gone), "{gone} ms of 10 s");
+        last.since(log)
+    }
+
+    #[test]
+    fn a_clock_that_is_ahead_is_slower_unless_that_would_lower_bills() {
+        assert_eq!(passed_ms(3_600_000, false), 9_000);
+        assert_eq!(passed_ms(3_600_000, true), 10_000);
+        assert_eq!(passed_ms(2_000, true), 9_000, "an ordinary difference must end on a busy cluster, too");
     }
 
     #[test]
     fn the_wall_clock_counts_again_when_it_is_ahead() {
-        let begun = clock::instant();
-        let mut anchor = None;
-        advance(&mut anchor, Timestamp(5_000), begun);
-        let behind = begun + Duration::from_secs(1);
-        assert_eq!(advance(&mut anchor, Timestamp(4_000), behind), Timestamp(5_900));
-        assert_eq!(advance(&mut anchor, Timestamp(6_001), behind), Timestamp(6_001));
-        assert_eq!(advance(&mut anchor, Timestamp(0), behind), Timestamp(6_001), "the advance must be kept");
+        let (begun, mut clock) = (clock::instant(), LogClock::default());
+        let mut time =
+            |wall, secs| clock.advance(Timestamp(wall), Timestamp(0), false, begun + Duration::from_secs(secs)).0;
+        time(5_000, 0);
+        assert_eq!(time(4_000, 1), 5_900);
+        assert_eq!(time(6_001, 1), 6_001);
+        assert_eq!(time(0, 1), 6_001, "the advance must be kept");
     }
 }

@@ -265,7 +265,7 @@ impl From<Error> for RemoteError {
     fn from(error: Error) -> Self {
         match error {
             Error::NoLeader | Error::LevelRaised | Error::Stopping | Error::LostData(_) => Self::NoLeader,
-            Error::Overloaded => Self::Overloaded,
+            Error::Overloaded | Error::ClockInDoubt(_) => Self::Overloaded,
             Error::Unknown(why) => Self::Unknown(why),
             Error::Timeout => Self::Timeout,
             Error::TooLarge { size, limit } => Self::TooLarge { size: size as u64, limit: limit as u64 },

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use ciro_base::clock;
 use ciro_base::telemetry::metrics;
 use ciro_domain::feature_level::ACCESS;
-use ciro_domain::{NodeId, State};
+use ciro_domain::{NodeId, State, Timestamp};
 use ciro_mesh::Lane;
 use ciro_storage as storage;
 use openraft::impls::ProgressResponder;
@@ -20,7 +20,7 @@ use super::context::{NodeContext, Route};
 use super::messages::{RemoteError, Submit, SubmitWithCallers, Submitted};
 use super::proposal::PendingProposal;
 use super::transport::{Failure, jitter};
-use super::types::{WriteError, Written};
+use super::types::{Metrics, WriteError, Written};
 use super::{Committed, Error, first_entry, wall_clocks};
 
 /// How long to wait for the answer to a forwarded batch after the leader was replaced. A dead leader never answers.
@@ -108,12 +108,14 @@ pub(super) async fn deliver(context: &NodeContext, batch: Vec<PendingProposal>) 
 
 /// Proposes the batch as one log entry, only in `term`.
 async fn propose(context: &NodeContext, term: u64, proposals: &[PendingProposal], left: Duration) -> Outcome {
-    if !timeout(left, wall_clocks::confirm(context)).await.unwrap_or(false) {
-        return Outcome::Retry;
-    }
+    let at = match timeout(left, stamp(context, term)).await {
+        Ok(Ok(at)) => at,
+        Ok(Err(error)) => return refused(error),
+        Err(_) => return Outcome::Retry,
+    };
     let encoded = first_entry::commands(context).and_then(|(added, level)| {
         let commands = added.iter().chain(proposals.iter().map(|proposal| &proposal.commands));
-        Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, context.log_now(), commands)?))
+        Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, at, commands)?))
     });
     let (added, data) = match encoded {
         Ok((added, bytes)) => (added, EncodedEntry(Blob(bytes))),
@@ -130,6 +132,21 @@ async fn propose(context: &NodeContext, term: u64, proposals: &[PendingProposal]
         Ok(Err(_)) => Outcome::Unknown("the node is stopping".into()),
         Err(_) => Outcome::Unknown(format!("no quorum within {} ms", left.as_millis())),
     }
+}
+
+/// The time for a log entry of this leader.
+async fn stamp(context: &NodeContext, term: u64) -> Result<Timestamp, Error> {
+    if !wall_clocks::confirm(context).await {
+        return Err(Error::NoLeader);
+    }
+    if context.applied.now().0 == 0 || context.time().hold.is_some() {
+        // The newest time in the log is known only when all earlier entries are applied.
+        let has_all = |metrics: &Metrics| metrics.last_applied.is_some_and(|id| id.leader_id.term >= term);
+        context.raft.wait(None).metrics(has_all, "earlier entries applied").await.map_err(|_| Error::Stopping)?;
+    }
+    // A hold that ends between the two checks must not leave its earlier time on the entry.
+    let (before, at, after) = (context.time(), context.log_now(), context.time());
+    after.hold.or(before.hold).map_or(Ok(at), |hold| Err(Error::ClockInDoubt(hold)))
 }
 
 /// `added`: the number of commands that were put before those of the proposals. Nobody waits for their replies.
@@ -164,7 +181,7 @@ async fn forward(context: &NodeContext, route: Route, proposals: &[PendingPropos
     };
     let submitted = match sent {
         Ok(Ok(submitted)) => submitted,
-        Ok(Err(fault)) => return refused(fault.into()),
+        Ok(Err(fault)) => return refused(explained(context, fault)),
         Err(Failure::NotSent(why)) => {
             tracing::debug!(%leader, why, "not forwarded");
             return Outcome::Retry;
@@ -189,6 +206,14 @@ async fn send(
         return context.link.send(leader, Lane::Forward, &SubmitWithCallers(frame), left).await;
     }
     context.link.send(leader, Lane::Forward, &frame, left).await
+}
+
+/// A leader whose clock is in doubt answers that it is overloaded, which members of all versions understand.
+fn explained(context: &NodeContext, fault: RemoteError) -> Error {
+    match (fault, context.time().hold) {
+        (RemoteError::Overloaded, Some(hold)) => Error::ClockInDoubt(hold),
+        (fault, _) => fault.into(),
+    }
 }
 
 fn refused(error: Error) -> Outcome {

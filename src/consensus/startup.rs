@@ -28,6 +28,7 @@ use super::snapshot::Directory;
 use super::snapshot::receiver::Receiver;
 use super::state_machine::{Machine, Node};
 use super::stores::{open_files, unopened};
+use super::trackers::clocks::WallClocks;
 use super::trackers::pauses::PauseDetector;
 use super::trackers::snapshots::Snapshots;
 use super::trackers::trusted::Trusted;
@@ -81,6 +82,7 @@ pub(super) async fn open(
     let raft = Node::new(node, Arc::new(config(&options)?), factory, log.clone(), machine);
     let raft = start_phase("log", raft).await;
     let pause_detector = PauseDetector::new(clock::instant(), options.election_min, options.append_limit());
+    let wall_clocks = WallClocks::new(options.clock_settle);
     let context = Arc::new(NodeContext {
         node,
         raft: raft.map_err(|fatal| Error::Setup(format!("recover the state: {fatal}")))?,
@@ -111,7 +113,7 @@ pub(super) async fn open(
         heard: Default::default(),
         fresh: Default::default(),
         log_clock: Default::default(),
-        wall_clocks: Default::default(),
+        wall_clocks,
         pause_detector,
         snapshots,
         transfer: Default::default(),

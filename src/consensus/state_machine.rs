@@ -7,7 +7,7 @@
 //! replayed from there.
 
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
@@ -49,16 +49,18 @@ struct Shared {
     view: Mutex<Weak<State>>,
     marks: HashHistory,
     index: watch::Sender<u64>,
-    /// The state's clock, outside of its lock, because callers may hold that lock.
+    /// The state's clock and [`State::has_runs`], outside of its lock, because callers may hold that lock.
     now: AtomicU64,
+    has_runs: AtomicBool,
 }
 
 impl AppliedState {
     fn new(state: State) -> Self {
         let index = watch::Sender::new(state.applied());
         let now = state.now().0.into();
+        let has_runs = state.has_runs().into();
         let (view, marks) = (Mutex::default(), HashHistory::default());
-        Self { shared: Arc::new(Shared { state: RwLock::new(state), view, marks, index, now }) }
+        Self { shared: Arc::new(Shared { state: RwLock::new(state), view, marks, index, now, has_runs }) }
     }
 
     pub fn read<R>(&self, look: impl FnOnce(&State) -> R) -> R {
@@ -88,6 +90,10 @@ impl AppliedState {
         Timestamp(self.shared.now.load(Ordering::Acquire))
     }
 
+    pub fn has_runs(&self) -> bool {
+        self.shared.has_runs.load(Ordering::Acquire)
+    }
+
     /// The state hashes at the last marks, for comparison with other members.
     pub fn hashes(&self) -> Hashes {
         self.shared.marks.all()
@@ -104,6 +110,7 @@ impl AppliedState {
         let result = change(&mut state);
         self.shared.marks.pass(index, state.hash());
         self.shared.now.store(state.now().0, Ordering::Release);
+        self.shared.has_runs.store(state.has_runs(), Ordering::Release);
         drop(state);
         self.shared.index.send_replace(index);
         result

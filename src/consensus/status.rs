@@ -11,7 +11,7 @@ use super::context::NodeContext;
 use super::leadership::election;
 use super::trackers::followers;
 use super::types::Metrics;
-use super::{Leadership, Member, NodeSummary, Role, Status, first_entry};
+use super::{Leadership, Member, NodeSummary, Role, Status, first_entry, wall_clocks};
 
 /// The summary in every API response. Copies nothing that grows with the cluster.
 pub(super) fn summary(context: &NodeContext) -> NodeSummary {
@@ -62,6 +62,7 @@ pub(super) fn status(context: &NodeContext) -> Status {
         candidacy: election::candidacy(context),
         forming: context.formation.waiting.lock().clone(),
         clock: context.wall_clocks.problem(),
+        log_clock: wall_clocks::log_problem(context),
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -28,21 +29,27 @@ pub(super) async fn watch(context: Arc<NodeContext>) {
     let mut reported = false;
     loop {
         let all = ask_all(&context).await;
-        let trouble = context.wall_clocks.problem();
+        let is_recovered = context.recovered.load(Ordering::Acquire);
+        let trouble = context.wall_clocks.problem().or_else(|| log_problem(&context).filter(|_| is_recovered));
         match &trouble {
             Some(trouble) if !reported => tracing::warn!("{trouble}"),
-            None if reported => tracing::info!("this node's clock is right again"),
+            None if reported => tracing::info!("the clocks agree again"),
             _ => {}
         }
         reported = trouble.is_some();
-        sleep(if all { ASK_INTERVAL } else { ASK_INTERVAL / 10 }).await;
+        sleep(if all && is_recovered { ASK_INTERVAL } else { ASK_INTERVAL / 10 }).await;
     }
+}
+
+/// Describes how the log's clock differs from the members' time, if it does.
+pub(super) fn log_problem(context: &NodeContext) -> Option<String> {
+    context.time().hold.map(|hold| hold.to_string()).or_else(|| context.real_time().problem())
 }
 
 /// Whether this node may stamp log entries. If nothing has confirmed its clock, it asks the other voters first. False
 /// if none answers: then no entry could be committed either.
 pub(super) async fn confirm(context: &NodeContext) -> bool {
-    if context.wall_clocks.reading().1 {
+    if context.time().is_confirmed {
         return true;
     }
     let ask = async |voter| (voter, ask(context, voter).await);
@@ -52,7 +59,7 @@ pub(super) async fn confirm(context: &NodeContext) -> bool {
         match answer {
             Answer::Time(time, at) => {
                 context.wall_clocks.known().record(voter, Some((time, at)));
-                return context.wall_clocks.reading().1;
+                return context.time().is_confirmed;
             }
             Answer::Refused => has_no_other_clock = true,
             Answer::Silent => {}

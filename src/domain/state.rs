@@ -454,6 +454,11 @@ impl State {
         JobState::ALL.into_iter().map(|state| (state, count(state))).collect()
     }
 
+    /// Whether any job is assigned or running.
+    pub fn has_runs(&self) -> bool {
+        [JobState::Assigned, JobState::Running].into_iter().any(|state| self.index.counts[state_index(state)] > 0)
+    }
+
     pub fn unfinished_count(&self) -> usize {
         self.index.active.len()
     }

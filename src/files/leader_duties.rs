@@ -17,7 +17,7 @@ use super::{Error, Files};
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// Files that one command removes.
-const EXPIRED_MAX: u32 = 1_000;
+const EXPIRED_MAX: usize = 1_000;
 
 /// Interval of listing the bucket, and the age of an object without an entry at which it is deleted.
 const LIST_EVERY: Duration = Duration::from_secs(3_600);
@@ -57,9 +57,11 @@ impl Files {
     async fn step(&self, leading_for: Duration) -> Result<(), Error> {
         let client = &self.0.client;
         self.set_quotas(leading_for).await?;
-        let now = client.log_now();
-        if client.read(|state| state.expired_files(now).next().is_some()) {
-            self.commit(FileCommand::Expire { most: EXPIRED_MAX }).await?;
+        // `apply` takes the oldest files by the log's time, which may be later. So the count limits it.
+        let now = client.deletion_time();
+        let expired = client.read(|state| state.expired_files(now).take(EXPIRED_MAX).count());
+        if let Ok(most @ 1..) = u32::try_from(expired) {
+            self.commit(FileCommand::Expire { most }).await?;
         }
         Ok(())
     }
@@ -72,7 +74,7 @@ impl Files {
             if listed_at.is_none_or(|at: std::time::Instant| at.elapsed() > LIST_EVERY) {
                 let cluster_id = self.0.client.read(|state| state.cluster_id());
                 if let Ok(objects) = bucket.list(cluster_id).await {
-                    let now = self.0.client.log_now();
+                    let now = self.0.client.deletion_time();
                     known.extend(objects.into_iter().filter(|object| written_ms(*object) + ORPHAN_MS < now.0));
                     listed_at = Some(clock::instant());
                 }

@@ -48,7 +48,7 @@ impl Files {
         let (client, file) = (&self.0.client, FileRef { sha256: key.sha256, size });
         let (is_registered, keep_ms) =
             client.read(|state| (state.worker(worker).is_some(), state.files().quotas().keep_ms));
-        if !is_registered || since.after_ms(keep_ms) < client.log_now() {
+        if !is_registered || since.after_ms(keep_ms) < client.deletion_time() {
             return self.give_up(key, output, "its worker was removed, or its time is over").await;
         }
         if !(*is_fetched && self.0.disk.confirm(file)) {

@@ -1,15 +1,19 @@
 //! Advances the log's clock while nothing happens.
 //!
-//! Reputations drift back to their initial value, and bans end, by the log's clock, which only
-//! moves with log entries. On an idle cluster this duty writes an empty entry as soon as that would
-//! change something: at most once an hour, at the end of a ban or a month, and when a token expires. A new cluster
-//! that requires tokens gets its first entry here, if nothing else is written.
+//! Reputations drift back to their initial value, and bans end, by the log's clock, which only moves with log entries.
+//! On an idle cluster this duty writes an empty entry at the end of a ban or a month, when a token expires, and once an
+//! hour, so that a node which starts can tell how long the cluster was stopped. A new cluster that requires tokens gets
+//! its first entry here, if nothing else is written.
 
 use std::time::Duration;
 
 use ciro_consensus as consensus;
+use ciro_domain::State;
 
 use super::{COMMIT_LIMIT, Options, PeriodicDuty, TermContext};
+
+/// The longest time between two log entries.
+const IDLE_MS: u64 = 3_600_000;
 
 pub(super) struct LogTick;
 
@@ -23,7 +27,8 @@ impl PeriodicDuty for LogTick {
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
         let client = &term.context.client;
         let now = client.log_now();
-        if !client.needs_first_entry() && !client.read(|state| state.needs_tick(now)) {
+        let is_due = |state: &State| state.needs_tick(now) || (state.now().0 > 0 && now.since(state.now()) > IDLE_MS);
+        if client.doubted_time().is_some() || !(client.needs_first_entry() || client.read(is_due)) {
             return Ok(());
         }
         client.append_tick(term.number, COMMIT_LIMIT).await

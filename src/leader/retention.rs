@@ -111,7 +111,7 @@ impl PeriodicDuty for RetentionDuty {
 
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
         let (client, retention) = (&term.context.client, &term.context.options.retention);
-        let (now, needed) = (client.log_now(), Needed::of(term));
+        let (now, needed) = (client.deletion_time(), Needed::of(term));
         let commands = client.read(|state| retention.commands(state, now, needed));
         let replies = term.record(Self::NAME, commands).await?;
         let removed = replies.iter().map(|reply| match reply {

@@ -24,6 +24,7 @@ impl Cluster {
 
     async fn go_to_day(&mut self, day: i64) {
         self.stop(0).await;
+        self.set("CIRO__CLUSTER__CLOCK_SETTLE_SECS", "0");
         self.nodes[0].machine.wall_clock(day * DAY_MS);
         self.restart(0).await;
         self.ready(0).await;

@@ -1,4 +1,4 @@
-//! The leader's wall clock is wrong. Other nodes, jobs and callbacks must not be affected.
+//! Wall clocks are wrong. Other nodes, jobs, files, bills and callbacks must not be affected.
 
 use std::time::Duration;
 
@@ -8,11 +8,89 @@ use ciro_domain::Timestamp;
 use ciro_submission::json_format;
 use serde_json::json;
 
+use crate::files::{get, name, put};
 use crate::harness::cluster::{Cluster, LONG_ELECTION_TIMEOUTS};
 use crate::harness::receiver::Receiver;
+use crate::owners::bills::by_the_hour;
 use crate::{secs, until};
 
 const HOUR_MS: i64 = 3_600_000;
+const MONTH_MS: i64 = 720 * HOUR_MS;
+
+impl Cluster {
+    /// Stops all nodes, and starts them with clocks that are `ms` ahead.
+    async fn restart_with_clocks(&mut self, ms: i64) {
+        for node in 0..self.nodes.len() {
+            self.kill(node);
+            self.nodes[node].machine.wall_clock(ms);
+        }
+        (0..self.nodes.len()).for_each(|node| self.launch(node));
+        self.all_ready().await;
+    }
+
+    async fn until_degraded(&self, node: usize, words: &str) {
+        until(secs(30), &format!("node {node} says: {words}"), async || {
+            let raft = self.client.get(node, "/health").await?.body["components"]["raft"].take();
+            (raft["status"] == "degraded" && raft["detail"].as_str()?.contains(words)).then_some(())
+        })
+        .await;
+    }
+}
+
+async fn a_short_start_a_month_ahead_changes_nothing(nodes: usize) {
+    let mut cluster = Cluster::start_with(nodes, 0, &[("CIRO__CLUSTER__CLOCK_SETTLE_SECS", "600")]).await;
+    cluster.log_in().await;
+    let wish = json!({"name": "ci", "rights": ["submit"], "ttl_secs": 86_400});
+    let token = cluster.client.post(0, "/tokens", "new", &wish).await.unwrap().body;
+    let for_a_day = cluster.client.with_token(token["secret"].as_str().unwrap());
+    cluster.cli(0, &["access", "require"]);
+    assert_eq!(put(&cluster.client, 0, b"kept").await.status, 201);
+    let job = json!({"type": "noop", "payload": ""});
+
+    cluster.restart_with_clocks(MONTH_MS).await;
+    for node in 0..nodes {
+        cluster.until_degraded(node, "30 days ahead of the last write").await;
+        until(secs(30), "the node says why it refuses a job", async || {
+            let refused = cluster.client.post(node, "/jobs", "early", &job).await?;
+            assert_eq!(refused.status, 503, "{refused:?}");
+            refused.body["detail"].as_str()?.contains("writes wait").then_some(())
+        })
+        .await;
+        assert_eq!(for_a_day.get(node, "/jobs").await.unwrap().code(), "token_expired");
+    }
+
+    cluster.restart_with_clocks(0).await;
+    let accepted = for_a_day.accepted(0, "late", &job).await.body;
+    assert!(accepted["submitted_at"].as_str().unwrap() <= json_format::time(clock::now()).as_str(), "{accepted}");
+    assert_eq!(get(&cluster.client, 0, &name(b"kept")).await, Some((200, b"kept".to_vec())));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lone_node_loses_nothing_by_a_short_start_with_a_wrong_clock() {
+    a_short_start_a_month_ahead_changes_nothing(1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_lone_node_loses_nothing_by_a_short_start_with_a_wrong_clock"]
+async fn three_nodes_lose_nothing_by_a_short_start_with_wrong_clocks() {
+    a_short_start_a_month_ahead_changes_nothing(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lasting_time_is_accepted_and_bills_are_exact_if_it_was_wrong() {
+    let mut cluster = Cluster::start_with(1, 0, &[("CIRO__CLUSTER__CLOCK_SETTLE_SECS", "1")]).await;
+    assert_eq!(put(&cluster.client, 0, b"a write with the right time").await.status, 201);
+    cluster.restart_with_clocks(MONTH_MS).await;
+    let job = cluster.client.accepted(0, "first", &json!({"type": "other", "payload": ""})).await.body;
+    let in_a_month = json_format::time(clock::now().after_ms((MONTH_MS - HOUR_MS).unsigned_abs()));
+    assert!(job["submitted_at"].as_str().unwrap() > in_a_month.as_str(), "{job}");
+
+    cluster.restart_with_clocks(0).await;
+    cluster.until_degraded(0, "the log's clock is 30 days ahead").await;
+    cluster.trusted(1, &by_the_hour(1, "sleep 3")).await;
+    let job = cluster.run_batch("metered", 1, json!({"metered": true})).await.remove(0);
+    assert!(job["used_ms"].as_u64().unwrap() >= 3_000, "{job}");
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_with_a_wrong_clock_fails_no_job_before_its_deadline() {

@@ -1,6 +1,6 @@
 //! The owner of a worker sees why it gets no jobs, and keeps control of the machine, without any token.
 
-mod bills;
+pub mod bills;
 mod money;
 mod offers;
 mod taking_back;

@@ -168,6 +168,7 @@ async fn after_a_restore_each_lost_month_says_so_and_lost_earnings_can_be_paid()
     cluster.kill(0);
     cluster.replace_nodes();
     assert_eq!(cluster.cli_on_stopped(0, &["cluster", "restore", &backup]).0, Some(0));
+    cluster.set("CIRO__CLUSTER__CLOCK_SETTLE_SECS", "0");
     cluster.nodes[0].machine.wall_clock(62 * DAY_MS);
     cluster.launch(0);
     cluster.ready(0).await;

@@ -22,8 +22,12 @@ use crate::results::Worker;
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
 const RELEASES: [&str; 5] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
-/// So that a few jobs make segments and snapshots.
-const SETTINGS: [(&str, &str); 2] = [("CIRO__JOBS__HOT", "100"), ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "100")];
+/// So that a few jobs make segments and snapshots, and a node with old data writes at once.
+const SETTINGS: [(&str, &str); 3] = [
+    ("CIRO__JOBS__HOT", "100"),
+    ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "100"),
+    ("CIRO__CLUSTER__CLOCK_SETTLE_SECS", "0"),
+];
 
 const COPY: &str = "[jobs.copy]\ncommand = ['sh', '-c', 'echo copying >&2; cat']\n";
 const JOIN: &str = "[jobs.join]\ncommand = ['sh', '-c', 'cat - $0/first; echo $WORD', '{files}']\n\

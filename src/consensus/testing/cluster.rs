@@ -56,6 +56,7 @@ pub fn options() -> Options {
         new_cluster_is_closed: false,
         slow_disk: Duration::ZERO,
         slow_disk_for: Duration::from_secs(10),
+        clock_settle: Duration::from_secs(60),
     }
 }
 

@@ -4,13 +4,22 @@
 //! hour for all members: deadlines would pass, and nothing could undo that. So members ask each other for the time,
 //! and a node whose clock differs from the median uses the median for the log.
 //!
-//! Without other voters to compare with, a clock that jumps ahead is accepted after [`SETTLED`]. Until then, time
-//! continues from before the jump. A node that started alone, or accepted a jump, has nothing that confirms its clock.
-//! If it becomes the leader of other voters, it asks them before its first log entry.
+//! A node that started alone, or accepted a jump, has nothing that confirms its clock. If it becomes the leader of other
+//! voters, it asks them before its first log entry.
+//!
+//! All clocks may be wrong together, and at a start that looks the same as a long stop. So a time that is far ahead of
+//! the log is in doubt until it has lasted for [`crate::Options::clock_settle`]. Meanwhile a node without other
+//! voters continues from the time before a jump, if it has one.
+//!
+//! Invariants
+//!
+//! * A time in doubt deletes nothing, and moves the log's clock by at most [`LEAP_MS`].
+//! * No entry is stamped with a time that may be that far behind: what it creates would expire at the jump.
 //!
 //! Deliberately absent: better accuracy than [`TOLERATED`]. That is the task of NTP.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -23,22 +32,54 @@ pub(crate) const TOLERATED: Duration = Duration::from_secs(2);
 /// The log's clock may be ahead of a member's time by this many milliseconds although no clock was wrong.
 const ORDINARY_SKEW_MS: u64 = 10_000;
 
-/// How long a clock that jumped ahead must stay there to be accepted.
-const SETTLED: Duration = Duration::from_secs(60);
+/// A time that is this much ahead of the log after a start or a jump is in doubt.
+const GAP_MS: u64 = 60_000;
 
-#[derive(Default)]
+/// The largest gap over which the log continues at once, so that nobody waits after a night.
+const LEAP_MS: u64 = 86_400_000;
+
 pub(crate) struct WallClocks(Mutex<Known>);
 
 #[derive(Default)]
 pub(crate) struct Known {
+    /// How long a clock that jumped ahead must stay there to be accepted.
+    settle: Duration,
     /// The latest readings of the other voters' clocks.
     others: BTreeMap<NodeId, Reading>,
+    /// What most clocks last showed, and since when that has not jumped ahead.
+    shown: Option<(Reading, Instant)>,
     /// The time that this node last accepted.
     own: Option<Reading>,
-    /// Since when its own clock has been ahead of that, while no other voter answered.
-    jumped: Option<Instant>,
     /// Whether `own` was compared with another voter's clock, or there is none that could be asked.
     compared: bool,
+    /// Whether the clocks were more than [`GAP_MS`] ahead of the log, and have not settled since.
+    is_doubted: bool,
+}
+
+/// What this node knows about the time at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Time {
+    pub agreed: Timestamp,
+    /// See [`Known::is_confirmed`].
+    pub is_confirmed: bool,
+    /// What the clocks show, if they have been far ahead of the log and have not settled.
+    pub doubted: Option<Timestamp>,
+    /// Present while the doubt is so large that nothing may be written.
+    pub hold: Option<Hold>,
+}
+
+/// The clocks are more than a day ahead of the log, and have not settled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hold {
+    ahead_ms: u64,
+    left: Duration,
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (ahead, secs) = (span(self.ahead_ms), self.left.as_millis().div_ceil(1_000));
+        write!(f, "the clock is {ahead} ahead of the last write: in case it is wrong, writes wait for another {secs} s")
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -53,9 +94,18 @@ impl Reading {
         let elapsed = now.saturating_duration_since(self.at).as_millis();
         self.time.after_ms(u64::try_from(elapsed).unwrap_or(u64::MAX))
     }
+
+    /// Whether a clock that shows `time` at `now` has jumped ahead since this reading.
+    fn is_behind(&self, time: Timestamp, now: Instant) -> bool {
+        time > self.at(now) && differ(time, self.at(now))
+    }
 }
 
 impl Known {
+    pub fn new(settle: Duration) -> Self {
+        Self { settle, ..Self::default() }
+    }
+
     /// Records what another voter's clock showed, and when. A voter that did not answer no longer counts: its last
     /// reading may have been wrong.
     pub fn record(&mut self, other: NodeId, said: Option<(Timestamp, Instant)>) {
@@ -80,33 +130,61 @@ impl Known {
         self.compared || !self.others.is_empty()
     }
 
+    /// The time at `now`, when this node's clock shows `wall` and the newest entry has the time `log`. An empty log has
+    /// the time 0, and gives no reason for doubt.
+    pub fn judge(&mut self, wall: Timestamp, log: Timestamp, now: Instant) -> Time {
+        let agreed = self.time(wall, now);
+        let (later, left) = (self.shown.map_or(agreed, |(shown, _)| shown.time), self.unsettled_for(now));
+        let ahead_ms = if log.0 == 0 || left.is_zero() { 0 } else { later.since(log) };
+        self.is_doubted = ahead_ms > GAP_MS || (self.is_doubted && !left.is_zero());
+        Time {
+            agreed,
+            is_confirmed: self.is_confirmed(),
+            doubted: self.is_doubted.then_some(later),
+            hold: (ahead_ms > LEAP_MS).then_some(Hold { ahead_ms, left }),
+        }
+    }
+
     /// The agreed time at `now`, when this node's clock shows `wall`.
     pub fn time(&mut self, wall: Timestamp, now: Instant) -> Timestamp {
-        if self.others.is_empty() {
-            return self.own_time(wall, now);
+        let time = self.median(wall, now);
+        let steady = self.shown.filter(|(before, _)| !before.is_behind(time, now));
+        self.shown = Some((Reading { time, at: now }, steady.map_or(now, |(_, since)| since)));
+        if !self.others.is_empty() {
+            self.compared = true;
+        } else if let Some(own) = self.own.filter(|own| own.is_behind(time, now)) {
+            if !self.unsettled_for(now).is_zero() {
+                return own.at(now);
+            }
+            self.compared = false;
         }
+        self.own = Some(Reading { time, at: now });
+        time
+    }
+
+    /// `wall`, unless most clocks differ from it.
+    fn median(&self, wall: Timestamp, now: Instant) -> Timestamp {
         let mut clocks: Vec<Timestamp> = self.others.values().map(|other| other.at(now)).collect();
         clocks.push(wall);
         clocks.sort_unstable();
         // With an even number, the earlier one of the two in the middle: the log's clock can catch up, but not go
         // back.
         let middle = clocks[(clocks.len() - 1) / 2];
-        let time = if differ(middle, wall) { middle } else { wall };
-        (self.own, self.jumped, self.compared) = (Some(Reading { time, at: now }), None, true);
-        time
+        if differ(middle, wall) { middle } else { wall }
     }
 
-    fn own_time(&mut self, wall: Timestamp, now: Instant) -> Timestamp {
-        let expected = self.own.map_or(wall, |own| own.at(now));
-        let ahead = wall > expected && differ(wall, expected);
-        let since = ahead.then(|| *self.jumped.get_or_insert(now));
-        if since.is_some_and(|since| now.saturating_duration_since(since) < SETTLED) {
-            return expected;
-        }
-        self.jumped = None;
-        self.compared &= !ahead;
-        self.own = Some(Reading { time: wall, at: now });
-        wall
+    fn unsettled_for(&self, now: Instant) -> Duration {
+        let steady_for = self.shown.map_or(Duration::ZERO, |(_, since)| now.saturating_duration_since(since));
+        self.settle.saturating_sub(steady_for)
+    }
+}
+
+impl Time {
+    /// The time by which things expire if that deletes them, when the log's clock shows `log`. It is the earlier of the
+    /// two, but at most [`LEAP_MS`] earlier: what is stored while the log is years ahead must expire, too.
+    pub fn for_deletion(&self, log: Timestamp) -> Timestamp {
+        let earliest = Timestamp(log.0.saturating_sub(LEAP_MS));
+        if self.doubted.is_some() { earliest } else { self.agreed.clamp(earliest, log) }
     }
 }
 
@@ -123,8 +201,28 @@ pub struct RealTime {
 pub(crate) fn real_time(log: Timestamp, agreed: Timestamp) -> RealTime {
     match log.since(agreed) {
         clock_skew_ms if clock_skew_ms > ORDINARY_SKEW_MS => RealTime { now: agreed, clock_skew_ms },
-        _ => RealTime { now: log, clock_skew_ms: 0 },
+        _ => RealTime { now: log.max(agreed), clock_skew_ms: 0 },
     }
+}
+
+impl RealTime {
+    /// Describes how far the log's clock is ahead, if it is.
+    pub(crate) fn problem(&self) -> Option<String> {
+        (self.clock_skew_ms > 0).then(|| {
+            format!(
+                "the log's clock is {} ahead, so a clock was or is wrong: check this machine's. Jobs get the log's \
+                 dates, but are billed for real time",
+                span(self.clock_skew_ms)
+            )
+        })
+    }
+}
+
+/// A duration for people, rounded to its largest unit.
+fn span(ms: u64) -> String {
+    let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
+    let (unit, name) = units.into_iter().find(|(unit, _)| ms >= 2 * unit).unwrap_or((1_000, "s"));
+    format!("{} {name}", ms.saturating_add(unit / 2) / unit)
 }
 
 fn differ(one: Timestamp, other: Timestamp) -> bool {
@@ -132,23 +230,24 @@ fn differ(one: Timestamp, other: Timestamp) -> bool {
 }
 
 impl WallClocks {
+    pub fn new(settle: Duration) -> Self {
+        Self(Mutex::new(Known::new(settle)))
+    }
+
     pub fn known(&self) -> MutexGuard<'_, Known> {
         self.0.lock()
     }
 
-    pub fn now(&self) -> Timestamp {
-        self.reading().0
-    }
-
-    /// The agreed time, and whether it is confirmed.
-    pub fn reading(&self) -> (Timestamp, bool) {
-        let mut known = self.known();
-        (known.time(clock::now(), clock::instant()), known.is_confirmed())
+    /// `log`: the time of the newest applied entry.
+    pub fn time(&self, log: Timestamp) -> Time {
+        self.known().judge(clock::now(), log, clock::instant())
     }
 
     /// Describes how this node's clock differs from the others', if it does.
     pub fn problem(&self) -> Option<String> {
-        let (wall, agreed) = (clock::now(), self.now());
+        let mut known = self.known();
+        let wall = clock::now();
+        let agreed = known.time(wall, clock::instant());
         let secs = wall.0.abs_diff(agreed.0) / 1_000;
         let way = if wall > agreed { "ahead of" } else { "behind" };
         differ(wall, agreed)
@@ -157,91 +256,4 @@ impl WallClocks {
 }
 
 #[cfg(test)]
-mod tests {
-    use ciro_domain::PeerId;
-
-    use super::*;
-
-    const HOUR: u64 = 3_600_000;
-    const NOON: u64 = 100 * HOUR;
-
-    /// The agreed time when this node's clock shows `own`, and the others showed `others` a minute ago.
-    fn agreed(own: u64, others: &[u64]) -> u64 {
-        let (begun, mut known) = (clock::instant(), Known::default());
-        for (other, time) in (1..).map(|n| PeerId([n; 32])).zip(others) {
-            known.record(other, Some((Timestamp(*time), begun)));
-        }
-        known.time(Timestamp(own), begun + Duration::from_secs(60)).0
-    }
-
-    #[test]
-    fn the_median_clock_counts_if_the_own_one_differs() {
-        let before = NOON - 60_000;
-        assert_eq!(agreed(NOON + 300, &[before, before]), NOON + 300, "a small difference does not matter");
-        assert_eq!(agreed(NOON + HOUR, &[before, before + 7]), NOON + 7);
-        assert_eq!(agreed(NOON - HOUR, &[before, before + 7]), NOON);
-        assert_eq!(agreed(NOON, &[before + HOUR, before]), NOON, "another node's clock is wrong");
-        assert_eq!(
-            agreed(NOON + HOUR, &[before]),
-            NOON,
-            "with two clocks, the earlier one counts, because time cannot go back"
-        );
-        assert_eq!(agreed(NOON, &[before + HOUR]), NOON);
-    }
-
-    #[test]
-    fn a_log_that_is_far_ahead_does_not_tell_the_real_time() {
-        let real_time = |log, agreed| {
-            let RealTime { now, clock_skew_ms } = real_time(Timestamp(log), Timestamp(agreed));
-            (now, clock_skew_ms)
-        };
-        assert_eq!(real_time(NOON + HOUR, NOON), (Timestamp(NOON), HOUR));
-        assert_eq!(real_time(NOON + 2_000, NOON), (Timestamp(NOON + 2_000), 0), "an ordinary difference");
-        assert_eq!(real_time(NOON, NOON + HOUR), (Timestamp(NOON), 0), "the log's clock is behind");
-    }
-
-    #[test]
-    fn silent_voters_do_not_affect_the_time() {
-        let (begun, mut known) = (clock::instant(), Known::default());
-        let [wrong, right] = [1, 2].map(|n| PeerId([n; 32]));
-        known.record(wrong, Some((Timestamp(NOON + HOUR), begun)));
-        known.record(right, Some((Timestamp(NOON), begun)));
-        assert_eq!(known.time(Timestamp(NOON), begun).0, NOON);
-        known.record(wrong, None);
-        known.record(right, Some((Timestamp(NOON + HOUR), begun)));
-        assert_eq!(known.time(Timestamp(NOON), begun).0, NOON, "another node's clock is wrong now");
-        known.record(right, None);
-        assert_eq!(known.time(Timestamp(NOON + HOUR), begun).0, NOON, "there is no other clock to compare with");
-    }
-
-    #[test]
-    fn a_clock_is_confirmed_only_by_another_voter() {
-        let (begun, mut known, other) = (clock::instant(), Known::default(), PeerId([1; 32]));
-        known.time(Timestamp(NOON + HOUR), begun);
-        assert!(!known.is_confirmed(), "the node started alone");
-        known.record(other, Some((Timestamp(NOON), begun)));
-        assert_eq!(known.time(Timestamp(NOON + HOUR), begun).0, NOON);
-        known.record(other, None);
-        assert_eq!((known.time(Timestamp(NOON + HOUR), begun).0, known.is_confirmed()), (NOON, true));
-        known.time(Timestamp(NOON + HOUR + 60_000), begun + SETTLED);
-        assert!(!known.is_confirmed(), "the node accepted a jump while it was alone");
-    }
-
-    #[test]
-    fn a_single_node_accepts_a_lasting_clock_jump() {
-        let begun = clock::instant();
-        let mut known = Known::default();
-        let mut time = |wall: u64, secs: u64| known.time(Timestamp(wall), begun + Duration::from_secs(secs)).0;
-        assert_eq!(time(NOON, 0), NOON);
-        assert_eq!(time(NOON + HOUR, 1), NOON + 1_000);
-        assert_eq!(time(NOON + 2_000, 2), NOON + 2_000, "the clock was corrected");
-        assert_eq!(time(NOON + HOUR, 3), NOON + 3_000);
-        assert_eq!(time(NOON + HOUR + 59_000, 62), NOON + 62_000);
-        assert_eq!(time(NOON + HOUR + 60_000, 63), NOON + HOUR + 60_000, "the clock was wrong before");
-        assert_eq!(
-            time(NOON, 64),
-            NOON,
-            "a clock that is set back counts at once, because the log's clock never goes back"
-        );
-    }
-}
+mod tests;

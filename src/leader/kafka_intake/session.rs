@@ -348,7 +348,7 @@ impl<'a> Session<'a> {
                 self.problem = Some("the disk has too little free space for new jobs".to_owned());
                 metrics::intake_paused("storage_full");
             }
-            consensus::Error::Overloaded => {}
+            consensus::Error::Overloaded | consensus::Error::ClockInDoubt(_) => {}
             // The estimate was too low. Halving the size ends with a single record.
             consensus::Error::TooLarge { size, limit } => {
                 self.problem = Some(format!("a batch has {size} bytes, but a log entry can have at most {limit}"));

@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use ciro_base::soft_state::Heartbeats;
-use ciro_consensus::advance;
+use ciro_consensus::LogClock;
 use ciro_domain::{State, Timestamp, fixtures};
 
 use super::duties::Duties;
@@ -28,8 +28,7 @@ pub(super) struct Node {
     pub paused_until: u64,
     /// Offset of its wall clock, in milliseconds.
     pub skew: i64,
-    /// State of the log's clock: see `consensus::log_clock`.
-    anchor: Option<(Timestamp, Instant)>,
+    log_clock: LogClock,
     snapshot: Option<Vec<u8>>,
 }
 
@@ -46,7 +45,7 @@ impl Node {
             cut: false,
             paused_until: 0,
             skew: 0,
-            anchor: None,
+            log_clock: LogClock::default(),
             snapshot: None,
         }
     }
@@ -54,7 +53,7 @@ impl Node {
     /// The time of the log's clock on this node.
     pub fn log_now(&mut self, now: u64, instant: Instant) -> Timestamp {
         let wall = Timestamp((START + now).saturating_add_signed(self.skew));
-        advance(&mut self.anchor, wall.max(self.state.now()), instant)
+        self.log_clock.advance(wall, self.state.now(), self.state.has_runs(), instant)
     }
 }
 
@@ -129,7 +128,7 @@ impl World {
         back.snapshot = bytes;
         back.state = state;
         back.heartbeats = Heartbeats::default();
-        back.anchor = None;
+        back.log_clock = LogClock::default();
         back.up = true;
         self.apply_later(node);
     }

@@ -90,5 +90,6 @@ fn raft_options(initial_members: Vec<String>) -> consensus::Options {
         new_cluster_is_closed: false,
         slow_disk: Duration::ZERO,
         slow_disk_for: Duration::from_secs(10),
+        clock_settle: Duration::from_secs(60),
     }
 }

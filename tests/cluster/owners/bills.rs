@@ -7,7 +7,7 @@ use crate::strangers::config;
 use crate::{secs, until};
 
 /// A worker that asks 50 for each job and `per_ms` for each millisecond, and whose type `work` runs this line of shell.
-pub(super) fn by_the_hour(per_ms: u64, line: &str) -> String {
+pub fn by_the_hour(per_ms: u64, line: &str) -> String {
     let prices = format!("[price]\nper_cpu_hour = '{}'\ncharge_time_used = true", per_ms * 3_600_000);
     config(50, line).replace("[price]", &prices)
 }

@@ -19,11 +19,16 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 /// Largest jump of a clock, in milliseconds.
 const JUMP_MAX: i64 = 10 * 3_600_000;
 
-#[derive(Default)]
 pub struct Clock {
     /// How far the clock is ahead of the correct time.
     ahead_ms: i64,
     known: Known,
+}
+
+impl Default for Clock {
+    fn default() -> Self {
+        Self { ahead_ms: 0, known: Known::new(Duration::from_secs(60)) }
+    }
 }
 
 fn right_time() -> Timestamp {
@@ -77,7 +82,7 @@ impl World {
 
     /// A node that has just started knows only its own clock, and asks the others at once.
     pub fn forget_clocks(&self, node: usize) {
-        self.with(|it| it.clocks[node].known = Known::default());
+        self.with(|it| it.clocks[node].known = Clock::default().known);
         self.ask_each_other();
     }
 
