@@ -54,6 +54,7 @@ mod job_history_faults;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod known_bugs;
+mod lagging;
 mod members;
 mod minority;
 mod node_kills;
