@@ -200,15 +200,7 @@ impl NodeContext {
         if voters.next() == Some(self.node) && voters.next().is_none() {
             return Some(Duration::ZERO);
         }
-        // Raft's time also counts the votes of the election, but may be too late once a quorum has answered.
-        let by_raft = metrics.last_quorum_acked?.into_inner().elapsed();
-        Some(self.quorum_answered(metrics).map_or(by_raft, |sent| sent.elapsed().max(by_raft)))
-    }
-
-    /// On a leader: the newest time after which a quorum has accepted one of its requests.
-    pub fn quorum_answered(&self, metrics: &Metrics) -> Option<Instant> {
-        let voter_sets = metrics.membership_config.membership().get_joint_config();
-        self.link.answered.by_quorum(self.node, metrics.current_term, voter_sets)
+        Some(metrics.last_quorum_acked?.into_inner().elapsed())
     }
 
     /// When a quorum last acknowledged this node as the leader, if it is one.

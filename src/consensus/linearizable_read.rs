@@ -17,14 +17,15 @@ use ciro_base::clock;
 use ciro_base::telemetry::request;
 use ciro_domain::NodeId;
 use ciro_mesh::Lane;
-use openraft::async_runtime::WatchReceiver as _;
-use openraft::{LinearizerOption, ReadPolicy};
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::TypeConfigExt as _;
+use openraft::{LinearizerOption, Raft, RaftTypeConfig, ReadPolicy};
 use tokio::time::{sleep, timeout};
 
-use super::Error;
 use super::context::{NodeContext, Route};
 use super::messages::{Frame, LeaseIndex, ReadIndex, RemoteError};
 use super::transport::jitter;
+use super::{Error, Options};
 
 /// Waits until this node has applied everything that was committed before the call.
 pub(super) async fn linearize(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
@@ -37,7 +38,7 @@ pub(super) async fn linearize(context: &NodeContext, limit: Duration) -> Result<
 pub(super) async fn linearize_by_lease(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
     let deadline = clock::instant() + limit;
     let leased = match context.route() {
-        Route::Here { .. } => lease_index(context).await.ok(),
+        Route::Here { .. } => lease_index(&context.raft, &context.options).await.ok(),
         Route::There(leader) => ask(context, leader, &LeaseIndex {}, limit).await,
         Route::Nowhere => None,
     };
@@ -53,7 +54,7 @@ pub(super) async fn committed(context: &NodeContext, deadline: Instant) -> Resul
     loop {
         let (route, left) = context.route_by(deadline).await?;
         let asked = match route {
-            Route::Here { .. } => read_index(context, left).await.ok(),
+            Route::Here { .. } => read_index(&context.raft, left).await.ok(),
             Route::Nowhere => None,
             Route::There(leader) => {
                 // The leader's quorum may be farther away than this node.
@@ -83,53 +84,31 @@ where
 }
 
 /// On the leader: an index that covers everything committed, confirmed by a quorum.
-pub(super) async fn read_index(context: &NodeContext, limit: Duration) -> Result<u64, Error> {
-    let asked = clock::instant();
-    let confirmed = async {
-        let linearizer = context.raft.get_read_linearizer(ReadPolicy::ReadIndex).await.map_err(|_| Error::NoLeader)?;
-        let read = linearizer.read_log_id();
-        wait_for_quorum(context, read.log_id().leader_id.term, asked).await?;
-        Ok(read.index())
-    };
+pub(super) async fn read_index<C, SM>(raft: &Raft<C, SM>, limit: Duration) -> Result<u64, Error>
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
     // In a box, or the types of the callers' futures are too deep for the compiler.
-    timeout(limit, Box::pin(confirmed)).await.map_err(|_| Error::Timeout)?
-}
-
-/// Waits until a quorum has accepted a request that was sent after `asked`, or this node no longer leads in `term`.
-async fn wait_for_quorum(context: &NodeContext, term: u64, asked: Instant) -> Result<(), Error> {
-    let (mut answers, mut metrics) = (context.link.answered.changes(), context.raft.metrics());
-    while quorum_answered(context, term) < Some(asked) {
-        if context.route() != (Route::Here { term }) {
-            return Err(Error::NoLeader);
-        }
-        tokio::select! {
-            _ = answers.changed() => {}
-            changed = metrics.changed() => changed.map_err(|_| Error::NoLeader)?,
-        }
-    }
-    Ok(())
-}
-
-/// Raft's own confirmation is not enough: see [`super::trackers::answered`].
-fn quorum_answered(context: &NodeContext, term: u64) -> Option<Instant> {
-    let metrics = context.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    context.quorum_answered(&metrics).filter(|_| metrics.current_term == term)
+    let confirmed = C::timeout(limit, Box::pin(raft.get_read_linearizer(ReadPolicy::ReadIndex))).await;
+    let linearizer = confirmed.map_err(|_| Error::Timeout)?.map_err(|_| Error::NoLeader)?;
+    Ok(linearizer.read_log_id().index())
 }
 
 /// On the leader: like [`read_index`], under its lease. Fails at once if the leader holds none, is handing over, or
 /// lease reads are disabled.
-pub(super) async fn lease_index(context: &NodeContext) -> Result<u64, Error> {
-    if !context.options.lease_reads {
+pub(super) async fn lease_index<C, SM>(raft: &Raft<C, SM>, options: &Options) -> Result<u64, Error>
+where
+    C: RaftTypeConfig,
+    SM: RaftStateMachine<C>,
+{
+    if !options.lease_reads {
         return Err(Error::NoLeader);
     }
-    let trusted = context.options.configured_lease() * 2 / 3;
+    let trusted = options.configured_lease() * 2 / 3;
     let option = LinearizerOption::new(Some(trusted), false).with_wait_timeout(Duration::ZERO);
     // Raft answers at once, unless it is blocked by a disk that hangs.
-    let linearizer = timeout(context.options.lease(), context.raft.get_read_linearizer(option))
-        .await
-        .map_err(|_| Error::NoLeader)?;
-    let read = *linearizer.map_err(|_| Error::NoLeader)?.read_log_id().log_id();
-    let is_held = quorum_answered(context, read.leader_id.term).is_some_and(|sent| sent.elapsed() < trusted);
-    is_held.then_some(read.index).ok_or(Error::NoLeader)
+    let leased = C::timeout(options.lease(), raft.get_read_linearizer(option)).await;
+    let linearizer = leased.ok().and_then(Result::ok).ok_or(Error::NoLeader)?;
+    Ok(linearizer.read_log_id().index())
 }

@@ -12,7 +12,6 @@ use ciro_mesh::{self as mesh, Lane};
 use super::handshake::Peers;
 use super::messages::{self, Frame};
 use super::rate_limit::RateLimiter;
-use super::trackers::answered::Answered;
 use super::trackers::snapshots::{Sends, Snapshots};
 use super::transport::{Failure, Transport};
 
@@ -31,13 +30,12 @@ pub(super) struct Link {
     pub sends: Arc<Sends>,
     /// Entries before this index are no longer replicated: a member that lacks them gets a snapshot.
     pub log_from: Arc<AtomicU64>,
-    pub answered: Arc<Answered>,
 }
 
 impl Link {
     pub fn new(transport: Arc<dyn Transport>, peers: Arc<Peers>, snapshots: Arc<Snapshots>, pace: RateLimiter) -> Self {
         let (pace, sends, log_from) = (Arc::new(pace), Arc::default(), Arc::default());
-        Self { transport, peers, snapshots, pace, sends, log_from, answered: Arc::default() }
+        Self { transport, peers, snapshots, pace, sends, log_from }
     }
 
     /// Sends one frame, after a hello if this member has not had one yet.

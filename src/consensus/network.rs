@@ -26,7 +26,7 @@ use tracing::warn;
 
 use super::link::{FRAME_LIMIT, Link};
 use super::messages::{Append, Ballot, Frame, PreBallot, Transfer};
-use super::raft_messages::{VoteWanted, follows};
+use super::raft_messages::VoteWanted;
 use super::snapshot::{self, Snapshot, streaming};
 use super::trackers::elections::{Elections, PATIENCE_MAX};
 use super::transport::Failure;
@@ -82,16 +82,11 @@ impl Handle {
                 "the member needs log entries that were removed: sending a snapshot",
             )));
         }
-        let (term, sent) = (rpc.vote.leader_id.term, clock::instant());
         let (before, last) = (rpc.prev_log_id, rpc.last_log_id());
         let answer = self.link.send(self.target, self.lane, &Append(rpc), self.limit).await;
         let answer = answer.map_err(|failure| self.rpc_error(failure, RPCTypes::AppendEntries, self.limit))?;
         let unfit = || RpcError::Network(NetworkError::from_string("the answer does not fit the request"));
-        let answer = answer.into_raft(before, last).ok_or_else(unfit)?;
-        if follows(&answer) {
-            self.link.answered.record(self.target, term, sent);
-        }
-        Ok(answer)
+        answer.into_raft(before, last).ok_or_else(unfit)
     }
 
     /// Compares a member's answer with what it acknowledged before: if it has less now, it has lost data.

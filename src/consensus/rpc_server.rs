@@ -138,7 +138,7 @@ async fn forwarded(client: &Handle, peer: NodeId, kind: u8, body: &[u8]) -> Resu
             let ReadIndex { limit_ms, request_id } = read_request(body)?;
             note(peer, request_id.as_slice(), "request for the committed index");
             answer::<ReadIndex>(
-                &linearizable_read::read_index(&client.context, limit(limit_ms)).await.map_err(RemoteError::from),
+                &linearizable_read::read_index(&client.context.raft, limit(limit_ms)).await.map_err(RemoteError::from),
             )
         }
         HandOver::KIND => {
@@ -149,7 +149,8 @@ async fn forwarded(client: &Handle, peer: NodeId, kind: u8, body: &[u8]) -> Resu
         }
         LeaseIndex::KIND => {
             read_request::<LeaseIndex>(body)?;
-            answer::<LeaseIndex>(&linearizable_read::lease_index(&client.context).await.map_err(RemoteError::from))
+            let index = linearizable_read::lease_index(&client.context.raft, &client.context.options).await;
+            answer::<LeaseIndex>(&index.map_err(RemoteError::from))
         }
         MemberHealthRequest::KIND => {
             read_request::<MemberHealthRequest>(body)?;

@@ -4,7 +4,6 @@
 //!
 //! Deliberately absent: tasks, requests, and any use of the context. So no tracker depends on its users.
 
-pub(super) mod answered;
 pub(super) mod clocks;
 pub(super) mod disconnected;
 pub(super) mod elections;

@@ -84,7 +84,7 @@ pub(crate) async fn judge(client: &Handle, peer: NodeId, join_request: &JoinRequ
         return answer;
     }
     let limit = Duration::from_millis(join_request.limit_ms).min(LIMIT_MAX);
-    match linearizable_read::read_index(&client.context, limit).await {
+    match linearizable_read::read_index(&client.context.raft, limit).await {
         Ok(_) => answer,
         Err(error) => Answer::Later(format!("not certain to lead: {error}")),
     }

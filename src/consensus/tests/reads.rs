@@ -17,10 +17,14 @@ async fn leased() -> Cluster {
 
 async fn lease_is_held(context: &NodeContext, wanted: bool) {
     let begun = clock::instant();
-    while linearizable_read::lease_index(context).await.is_ok() != wanted {
+    while lease_index(context).await.is_ok() != wanted {
         assert!(begun.elapsed() < LIMIT, "wrong state of the lease: {}", !wanted);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+async fn lease_index(context: &NodeContext) -> Result<u64, Error> {
+    linearizable_read::lease_index(&context.raft, &context.options).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,9 +100,9 @@ async fn answers_from_before_a_read_do_not_confirm_it() {
             drop(answer);
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
-        linearizable_read::lease_index(&client.context).await
+        lease_index(&client.context).await
     };
-    let (read, leased) = tokio::join!(linearizable_read::read_index(&client.context, Duration::from_secs(1)), deliver);
+    let (read, leased) = tokio::join!(linearizable_read::read_index(&client.context.raft, Duration::from_secs(1)), deliver);
     assert!(read.is_err() && leased.is_err(), "a leader without a quorum serves reads: {read:?}, {leased:?}");
     assert!(client.context.last_quorum() < Some(cut), "old answers make its state look fresh");
     drop(client);
@@ -126,7 +130,7 @@ async fn lease_reads_need_no_quorum_and_end_with_the_lease() {
     let others = cluster.ids.iter().copied().filter(|id| *id != leader);
     let leads = |id| cluster.client(id).status().role == Role::Leader;
     wait_until("another node leads", || others.clone().any(leads)).await;
-    assert!(linearizable_read::lease_index(&context).await.is_err(), "two leaders hold a lease");
+    assert!(lease_index(&context).await.is_err(), "two leaders hold a lease");
     let refused = cluster.client(leader).wait_linearizable_by_lease(Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(refused, Error::NoLeader | Error::Timeout), "{refused}");
     drop(context);
@@ -138,7 +142,7 @@ async fn lease_reads_are_refused_when_disabled() {
     let cluster = Cluster::new(1).await;
     let (leader, _) = cluster.leader().await;
     let context = cluster.client(leader).context;
-    assert!(linearizable_read::lease_index(&context).await.is_err());
+    assert!(lease_index(&context).await.is_err());
     assert!(
         cluster.client(leader).wait_linearizable_by_lease(LIMIT).await.is_ok(),
         "without a lease, a quorum confirms the read"

@@ -1,8 +1,8 @@
 //! Real Raft in virtual time. Checks the assumptions of the log's model in `ciro_leader::sim`.
 //!
 //! Three nodes with our timers use a network with round trips of up to 400 ms that loses and duplicates messages, and
-//! disks that lose unsynced data. Nodes crash and restart, and are partitioned; a copy of a node runs next to it;
-//! clocks jump. Each seed is one run.
+//! disks that lose unsynced data. Nodes crash and restart, and are paused and partitioned; a copy of a node runs next
+//! to it; clocks jump. Reads use the code of [`crate::linearizable_read`]. Each seed is one run.
 //!
 //! * All nodes have the same state at each index.
 //! * Everything acknowledged is on every node in the end.
@@ -16,6 +16,8 @@ mod clocks;
 mod copies;
 mod disk;
 mod distances;
+mod paused_leaders;
+mod pauses;
 mod runtime;
 mod voter;
 mod wire;
@@ -28,7 +30,7 @@ use ciro_domain::command::Reply;
 use ciro_domain::feature_level::FIRST;
 use ciro_domain::{Digest, NodeId, PeerId, State};
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::{AsyncRuntime as _, Config, Instant as _, LinearizerOption, ReadPolicy, SnapshotPolicy};
+use openraft::{AsyncRuntime as _, Config, Instant as _, SnapshotPolicy};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
@@ -36,10 +38,11 @@ use rand::{Rng as _, SeedableRng as _};
 use self::clocks::Clock;
 use self::copies::SEATS;
 use self::disk::{Disk, Log, Machine};
-use self::runtime::{Instant, Runtime, run};
+use self::runtime::{Instant, Runtime, run, spawn_in};
 use self::voter::Voter;
 use self::wire::Wires;
 use crate::codec::{Blob, Encoded, EncodedEntry, encode, record};
+use crate::linearizable_read::{lease_index, read_index};
 use crate::testing::cluster::{has, options, submission};
 use crate::{Options, startup};
 
@@ -103,6 +106,8 @@ struct Inner {
     /// Duration of a sync, on every node.
     sync: Duration,
     cut: [bool; NODES],
+    /// When each node has last read an answer of each other one.
+    answered: [[Option<Instant>; NODES]; NODES],
     /// The state hash at each index, from the first node that reached it.
     hashes: BTreeMap<u64, Digest>,
     /// Acknowledged jobs, and the highest index of one.
@@ -119,6 +124,8 @@ enum Bug {
     NoQuorum,
     /// Voters end a lease although reads rely on it.
     ReleasedLease,
+    /// An answer that was just read also counts for the next heartbeat, as in an alpha of Raft's library.
+    OldAnswers,
 }
 
 /// Counters of what happened in a run.
@@ -128,6 +135,7 @@ struct Seen {
     reads: u64,
     leased: u64,
     crashes: u64,
+    pauses: u64,
     copies: u64,
     jumps: u64,
     term: u64,
@@ -201,6 +209,7 @@ impl World {
             copy_running: false,
             sync: Duration::from_millis(sync),
             cut: Default::default(),
+            answered: Default::default(),
             hashes: BTreeMap::new(),
             jobs: Vec::new(),
             acknowledged: 0,
@@ -213,7 +222,7 @@ impl World {
         look(&mut self.0.lock())
     }
 
-    async fn pause(&self, least_ms: u64, most_ms: u64) {
+    async fn wait(&self, least_ms: u64, most_ms: u64) {
         let ms = self.with(|it| it.rng.random_range(least_ms..=most_ms));
         Runtime::sleep(Duration::from_millis(ms)).await;
     }
@@ -236,13 +245,12 @@ impl World {
         let config = Config { snapshot_policy, ..startup::config(&settings()).unwrap() };
         let machine = Machine::open(disk.clone(), incarnation.clone());
         let log = Log { disk, incarnation: incarnation.clone() };
-        let raft = Raft::new(id(incarnation.node()), Arc::new(config), Wires(incarnation.clone()), log, machine)
-            .await
-            .unwrap();
+        let raft = Raft::new(id(incarnation.node()), Arc::new(config), Wires(incarnation.clone()), log, machine);
+        let raft = pauses::within(Some(current_role), raft).await.unwrap();
         self.with(|it| (it.nodes[current_role], it.voters[current_role]) = (Some(raft.clone()), Voter::new()));
         if current_role < NODES {
             self.forget_clocks(current_role);
-            Runtime::spawn(incarnation.stand(raft));
+            spawn_in(Some(current_role), incarnation.stand(raft));
         }
     }
 
@@ -272,31 +280,52 @@ impl World {
     /// Injects faults into one node, until the fault injection ends.
     async fn inject_faults(self, node: usize) {
         while !self.with(|it| it.calm) {
-            self.pause(300, 7_000).await;
+            self.wait(300, 7_000).await;
             if self.with(|it| it.copy_running) {
                 continue;
             }
-            if self.with(|it| it.rng.random()) {
-                self.crash(node);
-                self.pause(1, 2_000).await;
-                self.start(node).await;
-            } else {
-                self.with(|it| it.cut[node] = true);
-                self.pause(100, 3_000).await;
-                self.with(|it| it.cut[node] = false);
+            match self.with(|it| it.rng.random_range(0..3)) {
+                0 => {
+                    self.crash(node);
+                    self.wait(1, 2_000).await;
+                    self.start(node).await;
+                }
+                1 => {
+                    self.with(|it| it.cut[node] = true);
+                    self.wait(100, 3_000).await;
+                    self.with(|it| it.cut[node] = false);
+                }
+                _ => self.suspend(node).await,
             }
         }
+    }
+
+    /// Pauses a process, often for so long that another leader is elected. Half of the time its connections break
+    /// meanwhile: it then reads the old answers in its sockets before it hears any news.
+    async fn suspend(&self, node: usize) {
+        self.with(|it| it.seen.pauses += 1);
+        pauses::pause(node);
+        self.wait(ROUND_TRIP_MAX, 2 * ROUND_TRIP_MAX).await;
+        self.with(|it| it.cut[node] = it.rng.random());
+        self.wait(0, 5_000).await;
+        pauses::resume(node);
+        self.wait(0, 500).await;
+        self.with(|it| it.cut[node] = false);
     }
 
     /// Writes and reads through random nodes, until the fault injection ends.
     async fn client(self) {
         while !self.with(|it| it.calm) {
-            self.pause(5, 150).await;
+            self.wait(5, 150).await;
             let (node, write) = self.with(|it| (it.rng.random_range(0..NODES), it.rng.random()));
-            match self.running(node) {
-                Some((raft, incarnation)) if write => self.write(&raft, &incarnation).await,
-                Some((raft, incarnation)) => self.read(&raft, &incarnation).await,
-                None => {}
+            let Some((raft, incarnation)) = self.running(node) else { continue };
+            let (world, seat) = (self.clone(), incarnation.current_role);
+            let request = spawn_in(Some(seat), async move {
+                if write { world.write(&raft, &incarnation).await } else { world.read(&raft, &incarnation).await }
+            });
+            // A request stays in the socket of a paused process, while its client turns to others.
+            if !pauses::is_paused(seat) {
+                drop(Runtime::timeout(LIMIT, request).await);
             }
         }
     }
@@ -366,11 +395,8 @@ impl World {
 
 /// A read index, under the leader's lease or confirmed by a quorum.
 async fn confirmed(raft: &Raft, leased: bool) -> Option<u64> {
-    let lease =
-        LinearizerOption::new(Some(settings().configured_lease() * 2 / 3), false).with_wait_timeout(Duration::ZERO);
-    let option = if leased { lease } else { ReadPolicy::ReadIndex.into() };
-    let read = Runtime::timeout(LIMIT, raft.get_read_linearizer(option)).await;
-    Some(read.ok()?.ok()?.read_log_id().index())
+    let options = Options { lease_reads: true, ..settings() };
+    if leased { lease_index(raft, &options).await.ok() } else { read_index(raft, LIMIT).await.ok() }
 }
 
 fn applied(raft: &Raft) -> Option<u64> {
@@ -411,8 +437,8 @@ fn raft_keeps_the_guarantees_of_the_log_model() {
     let all: Vec<Seen> = (first..first + count).map(|seed| play(seed, None)).collect();
     let sum = |what: fn(&Seen) -> u64| all.iter().map(what).sum::<u64>();
     let asked = [sum(|it| it.writes), sum(|it| it.reads), sum(|it| it.leased)];
-    let faults = [sum(|it| it.crashes), sum(|it| it.term), sum(|it| it.copies), sum(|it| it.jumps)];
-    println!("writes, reads, lease reads: {asked:?}; crashes, terms, copies, clock jumps: {faults:?}");
+    let faults = [sum(|it| it.crashes), sum(|it| it.pauses), sum(|it| it.term), sum(|it| it.copies), sum(|it| it.jumps)];
+    println!("writes, reads, lease reads: {asked:?}; crashes, pauses, terms, copies, clock jumps: {faults:?}");
     assert!(count < 10 || asked.iter().chain(&faults).all(|sum| *sum > 2), "{asked:?}, {faults:?}");
 }
 
@@ -424,7 +450,11 @@ fn a_seed_always_gives_the_same_run() {
 
 #[test]
 fn a_read_index_without_a_quorum_is_found() {
-    let broken = (0..10).find_map(|seed| std::panic::catch_unwind(|| play(seed, Some(Bug::NoQuorum))).err());
+    assert!(has_stale_read(|seed| play(seed, Some(Bug::NoQuorum))));
+}
+
+fn has_stale_read(play: fn(u64) -> Seen) -> bool {
+    let broken = (0..SEEDS).find_map(|seed| std::panic::catch_unwind(|| play(seed)).err());
     let why = broken.and_then(|why| why.downcast::<String>().ok());
-    assert!(why.is_some_and(|why| why.contains("had been acknowledged")), "no read was stale");
+    why.is_some_and(|why| why.contains("had been acknowledged"))
 }

@@ -14,6 +14,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::{AsyncRuntime as _, Instant as _};
 use rand::Rng as _;
 
+use super::pauses::is_paused;
 use super::runtime::{Instant, Runtime};
 use super::{Inner, NODES, RECOVERY, Raft, World, applied};
 
@@ -34,9 +35,9 @@ impl World {
         if self.with(|it| it.rng.random()) {
             return;
         }
-        self.pause(0, 6_000).await;
+        self.wait(0, 6_000).await;
         self.with(|it| it.copy_running = true);
-        while self.with(|it| it.nodes[..NODES].iter().any(Option::is_none) || it.cut.contains(&true)) {
+        while (0..NODES).any(|node| is_paused(node) || self.with(|it| it.nodes[node].is_none() || it.cut[node])) {
             Runtime::sleep(Duration::from_millis(20)).await;
         }
         let copy = self.with(|it| {
@@ -46,7 +47,7 @@ impl World {
             node + NODES
         });
         self.start(copy).await;
-        self.pause(100, 4_000).await;
+        self.wait(100, 4_000).await;
         self.crash(copy);
         catch_up(&self.come_together().await).await;
         self.with(|it| it.copy_running = false);

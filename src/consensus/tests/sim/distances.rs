@@ -37,7 +37,7 @@ impl World {
         let (old, before) = ((0..NODES).find(leads).unwrap(), self.with(|it| it.seen.writes));
         self.with(|it| it.cut[old] = true);
         while self.with(|it| it.seen.writes) == before {
-            self.pause(5, 5).await;
+            self.wait(5, 5).await;
             if let Some((raft, incarnation)) =
                 (0..NODES).find(|node| *node != old && leads(node)).and_then(|node| self.running(node))
             {
@@ -69,7 +69,7 @@ fn read_at_the_old_leader(seed: u64, bug: Option<Bug>) {
     let world = quiet(seed, [2, 2, 2], bug);
     run(seed, async move {
         world.form().await;
-        world.pause(500, 1_000).await;
+        world.wait(500, 1_000).await;
         let (raft, incarnation) = world.running(world.replace_leader().await).unwrap();
         futures::future::join_all((0..8).map(|_| world.read(&raft, &incarnation))).await;
     });

@@ -20,6 +20,7 @@ use openraft::rt::deterministic_rng::DeterministicRng;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::pauses::{self, Owner};
 use crate::types::TypeConfig;
 
 /// Tokio's channels work without its runtime.
@@ -70,6 +71,7 @@ fn serial() -> u64 {
 /// Runs `main` to its end, and the tasks that it spawns until then.
 pub fn run<T: 'static>(seed: u64, main: impl Future<Output = T> + 'static) -> T {
     let (done, mut outcome) = oneshot::channel();
+    pauses::reset();
     CLOCK.with(|clock| {
         clock.now.set(BEGIN);
         clock.serial.set(seed << 32);
@@ -100,6 +102,13 @@ pub fn run<T: 'static>(seed: u64, main: impl Future<Output = T> + 'static) -> T 
             return value;
         }
     }
+}
+
+pub fn spawn_in<F: Future + 'static>(owner: Owner, future: F) -> oneshot::Receiver<F::Output> {
+    let (done, outcome) = oneshot::channel();
+    let task = Box::pin(pauses::within(owner, future).map(|value| drop(done.send(value))));
+    CLOCK.with(|clock| clock.spawned.borrow_mut().push(task));
+    outcome
 }
 
 /// Advances the time to the next deadline.
@@ -235,10 +244,7 @@ impl AsyncRuntime for Runtime {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
-        let (done, outcome) = oneshot::channel();
-        let task = Box::pin(future.map(|value| drop(done.send(value))));
-        CLOCK.with(|clock| clock.spawned.borrow_mut().push(task));
-        outcome
+        spawn_in(pauses::owner(), future)
     }
 
     fn sleep(duration: Duration) -> Sleep {

@@ -15,9 +15,9 @@ use openraft::{AsyncRuntime as _, Instant as _};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use rand::Rng as _;
 
-use super::runtime::{Instant, Runtime};
+use super::runtime::{Instant, Runtime, spawn_in};
 use super::voter::Voter;
-use super::{Incarnation, Raft, Simulated, settings};
+use super::{Bug, Incarnation, Raft, Simulated, settings};
 use crate::pipeline;
 use crate::raft_messages::follows;
 use crate::types::Vote;
@@ -38,6 +38,7 @@ const SNAPSHOT: Duration = Duration::from_secs(3);
 pub struct Wires(pub Incarnation);
 
 /// A connection from one process of a node to another node.
+#[derive(Clone)]
 pub struct Wire {
     from: Incarnation,
     to: usize,
@@ -58,12 +59,25 @@ impl RaftNetworkFactory<Simulated> for Wires {
 
 impl Wire {
     async fn append(&self, rpc: Append) -> Result<AppendAnswer, Error> {
+        if self.heartbeats && self.takes_an_old_answer() {
+            return Ok(Ok(rpc.last_log_id()));
+        }
         let limit = if self.heartbeats { settings().lease() } else { settings().append_limit() };
-        self.ask(limit, |raft, incarnation| follow(raft, incarnation, rpc.clone())).await
+        let answer = self.ask(limit, move |raft, incarnation| follow(raft, incarnation, rpc.clone())).await?;
+        if answer.is_ok() {
+            self.from.world.with(|it| it.answered[self.from.node()][self.to] = Some(Instant::now()));
+        }
+        Ok(answer)
     }
 
-    /// The transport of one message. Never completes if the message is lost.
-    async fn pass(&self) {
+    fn takes_an_old_answer(&self) -> bool {
+        self.from.world.with(|it| {
+            it.bug == Some(Bug::OldAnswers) && it.answered[self.from.node()][self.to].take() == Some(Instant::now())
+        })
+    }
+
+    /// The transport of one message. `None` if the message is lost.
+    async fn pass(&self) -> Option<()> {
         let (delay, lost) = self.from.world.with(|it| {
             let cut = it.cut[self.from.node()] || it.cut[self.to];
             (
@@ -72,40 +86,51 @@ impl Wire {
             )
         });
         Runtime::sleep(delay).await;
-        if lost || self.from.is_over() {
-            pending::<()>().await;
-        }
+        (!lost && !self.from.is_over()).then_some(())
     }
 
-    /// Delivers a request, and returns the answer. Some requests are delivered a second time, later.
+    /// Delivers a request, and returns the answer. Both travel also while the sender is paused.
     async fn ask<A, E, F>(
         &self,
         limit: Duration,
-        ask: impl Fn(Raft, Incarnation) -> F + Send + Sync,
+        ask: impl Fn(Raft, Incarnation) -> F + Send + 'static,
     ) -> Result<A, Error>
     where
-        A: Send,
-        E: Send,
+        A: Send + 'static,
+        E: 'static,
         F: Future<Output = Result<A, E>> + Send + 'static,
     {
-        let way = async {
-            self.pass().await;
-            let world = self.from.world.clone();
-            let votes = limit == VOTE;
-            let (raft, incarnation) = if votes { world.raft_members(self.to) } else { world.running(self.to) }?;
-            if world.with(|it| it.rng.random_range(0..1_000) < it.twice) {
-                let again = ask(raft.clone(), incarnation.clone());
-                Runtime::spawn(async move {
-                    world.pause(1, 500).await;
-                    drop(again.await);
-                });
+        let under_way = spawn_in(None, self.clone().exchange(limit == VOTE, ask));
+        let answer = async {
+            match under_way.await {
+                Ok(Some(answer)) => answer,
+                _ => pending().await,
             }
-            let answer = ask(raft, incarnation.clone()).await.ok().filter(|_| !incarnation.is_over())?;
-            self.pass().await;
-            Some(answer)
         };
-        let answer = Runtime::timeout(limit, way).await.ok().flatten();
+        let answer = Runtime::timeout(limit, answer).await.ok().and_then(Result::ok);
         answer.ok_or_else(|| RPCError::Network(NetworkError::from_string("no answer")))
+    }
+
+    /// `None` if a message is lost, and an error if the receiver is down. Some requests are delivered again, later.
+    async fn exchange<A, E, F>(self, is_vote: bool, ask: impl Fn(Raft, Incarnation) -> F) -> Option<Result<A, ()>>
+    where
+        F: Future<Output = Result<A, E>> + 'static,
+    {
+        self.pass().await?;
+        let world = self.from.world.clone();
+        let receiver = if is_vote { world.raft_members(self.to) } else { world.running(self.to) };
+        let Some((raft, incarnation)) = receiver else { return Some(Err(())) };
+        if world.with(|it| it.rng.random_range(0..1_000) < it.twice) {
+            let again = ask(raft.clone(), incarnation.clone());
+            spawn_in(None, async move {
+                world.wait(1, 500).await;
+                drop(again.await);
+            });
+        }
+        let answer = ask(raft, incarnation.clone()).await.ok().filter(|_| !incarnation.is_over());
+        let Some(answer) = answer else { return Some(Err(())) };
+        self.pass().await?;
+        Some(Ok(answer))
     }
 }
 
@@ -151,7 +176,7 @@ impl RaftNetworkV2<Simulated> for Wire {
     }
 
     async fn vote(&mut self, rpc: Ballot, _: RPCOption) -> Result<VoteResponse<Simulated>, Error> {
-        let ask = |raft: Raft, _| {
+        let ask = move |raft: Raft, _| {
             let rpc = rpc.clone();
             async move { raft.vote(rpc).await }
         };
@@ -159,7 +184,7 @@ impl RaftNetworkV2<Simulated> for Wire {
     }
 
     async fn pre_vote(&mut self, rpc: Ballot, _: RPCOption) -> Result<VoteResponse<Simulated>, Error> {
-        self.ask(VOTE, |raft, incarnation| promise(raft, incarnation, rpc.clone())).await
+        self.ask(VOTE, move |raft, incarnation| promise(raft, incarnation, rpc.clone())).await
     }
 
     async fn full_snapshot(
@@ -169,7 +194,7 @@ impl RaftNetworkV2<Simulated> for Wire {
         _: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Simulated>, StreamingError<Simulated>> {
-        let ask = |raft: Raft, _| {
+        let ask = move |raft: Raft, _| {
             let snapshot = snapshot.clone();
             async move { raft.install_full_snapshot(vote, snapshot).await }
         };
