@@ -46,6 +46,8 @@ const LOOKUPS_MAX: usize = 32;
 #[error("no public address")]
 struct NotPublic;
 
+pub type LookupError = Box<dyn StdError + Send + Sync>;
+
 /// A DNS resolver that returns only allowed addresses.
 pub struct Resolver {
     allow_private: bool,
@@ -58,6 +60,22 @@ impl Resolver {
         Self { allow_private, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), tasks: Tasks::new() }
     }
 
+    /// The allowed addresses that the system finds for `name` now, with port 0.
+    pub fn look_up(&self, name: String) -> impl Future<Output = Result<Vec<SocketAddr>, LookupError>> + use<> {
+        let (allow_private, lookups, tasks) = (self.allow_private, Arc::clone(&self.lookups), self.tasks.clone());
+        async move {
+            let permit = lookups.acquire_owned().await?;
+            let lookup = move || {
+                let found = (name.as_str(), 0).to_socket_addrs();
+                drop(permit);
+                found
+            };
+            let found = tasks.spawn_blocking(lookup).await??;
+            let usable: Vec<SocketAddr> = found.filter(|found| allow_private || is_public(found.ip())).collect();
+            if usable.is_empty() { Err(NotPublic.into()) } else { Ok(usable) }
+        }
+    }
+
     /// Simulates that all lookups are in use and none returns.
     #[cfg(any(test, feature = "testing"))]
     pub fn hang(&self) {
@@ -67,21 +85,8 @@ impl Resolver {
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let (allow_private, lookups, tasks) = (self.allow_private, Arc::clone(&self.lookups), self.tasks.clone());
-        Box::pin(async move {
-            let permit = lookups.acquire_owned().await?;
-            let lookup = move || {
-                let found = (name.as_str(), 0).to_socket_addrs();
-                drop(permit);
-                found
-            };
-            let found = tasks.spawn_blocking(lookup).await??;
-            let usable: Vec<SocketAddr> = found.filter(|found| allow_private || is_public(found.ip())).collect();
-            if usable.is_empty() {
-                return Err(Box::new(NotPublic) as Box<dyn StdError + Send + Sync>);
-            }
-            Ok(Box::new(usable.into_iter()) as Addrs)
-        })
+        let found = self.look_up(name.as_str().to_owned());
+        Box::pin(async move { Ok(Box::new(found.await?.into_iter()) as Addrs) })
     }
 }
 

@@ -174,8 +174,7 @@ impl Parts {
             accepting,
             registry.as_deref_mut(),
         )?;
-        let swarm =
-            transports::swarm(identity, behaviour, options, footprint, shared.clone(), registry.as_deref_mut())?;
+        let swarm = transports::swarm(identity, behaviour, options, shared.clone(), registry.as_deref_mut())?;
         let mut event_loop = EventLoop::new(swarm, shared.clone(), options, topics, gossip_out, verdicts);
         if footprint == Footprint::Light {
             event_loop.tick = TICK_LIGHT;

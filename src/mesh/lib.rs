@@ -25,6 +25,7 @@ mod identity;
 mod inbound;
 mod learn_network;
 mod listen;
+mod name_lookup;
 mod outbound;
 mod pings;
 pub mod pipe;
@@ -187,7 +188,7 @@ pub enum Role {
 enum Footprint {
     /// The only mesh of the process.
     Own,
-    /// One of many in the process: longer timer intervals, shorter memory of messages, and no DNS.
+    /// One of many in the process: longer timer intervals, and shorter memory of messages.
     Light,
 }
 

@@ -4,21 +4,20 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hickory_resolver::config::{ResolverConfig, ResolverOpts};
-use hickory_resolver::system_conf::read_system_conf;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
 use libp2p::core::upgrade::Version;
 use libp2p::swarm::Swarm;
-use libp2p::{PeerId, SwarmBuilder, Transport as _, noise, tcp, yamux};
+use libp2p::{PeerId, SwarmBuilder, Transport as _, noise, quic, tcp, yamux};
 use prometheus_client::registry::Registry;
 use socket2::SockRef;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::behaviour::Behaviour;
 use super::identity::from_libp2p;
+use super::name_lookup::NameLookup;
 use super::shared::{CONNECTIONS_FEW, Shared};
-use super::{Error, Footprint, Identity, Options, Role};
+use super::{Error, Identity, Options, Role};
 
 /// Connections have no idle timeout: they stay until one side closes them or they break.
 const IDLE: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -59,33 +58,15 @@ pub(super) fn swarm(
     identity: &Identity,
     behaviour: Behaviour,
     options: &Options,
-    footprint: Footprint,
     shared: Arc<Shared>,
     registry: Option<&mut Registry>,
 ) -> Result<Swarm<Behaviour>, Error> {
-    let (role, window) = (options.role, window(options.max_connections));
-    let tcp = tcp(identity, window, shared)?;
-    let builder = SwarmBuilder::with_existing_identity(identity.keypair().clone())
-        .with_tokio()
-        .with_quic_config(move |mut config| {
-            config.handshake_timeout = if role == Role::Worker { QUIC_HANDSHAKE_WORKER } else { QUIC_HANDSHAKE };
-            config.keep_alive_interval = QUIC_KEEP_ALIVE;
-            config.max_idle_timeout = DEAD_AFTER_MS;
-            config.max_concurrent_stream_limit = QUIC_STREAMS;
-            config.max_connection_data = window;
-            // One stream gets at most 3/4 of the window: heartbeats must not wait until a snapshot is read.
-            config.max_stream_data = window / 4 * 3;
-            config
-        })
-        .with_other_transport(|_| tcp)
-        .map_err(never)?;
+    let window = window(options.max_connections);
+    let both = quic(identity, options.role, window).or_transport(tcp(identity, window, shared.clone())?);
+    let transport = NameLookup::new(both.map(|either, _| either.into_inner()).boxed(), shared);
+    let builder = SwarmBuilder::with_existing_identity(identity.keypair().clone()).with_tokio();
+    let builder = builder.with_other_transport(|_| transport).map_err(never)?;
     let idle = |config: libp2p::swarm::Config| config.with_idle_connection_timeout(IDLE);
-    if footprint == Footprint::Light {
-        let built = builder.with_behaviour(|_| behaviour).map_err(never)?;
-        return Ok(built.with_swarm_config(idle).with_connection_timeout(DIAL_TIMEOUT).build());
-    }
-    let (servers, options) = name_servers();
-    let builder = builder.with_dns_config(servers, options);
     if let Some(registry) = registry {
         let built = builder.with_bandwidth_metrics(registry);
         let built = built.with_behaviour(|_| behaviour).map_err(never)?;
@@ -93,6 +74,18 @@ pub(super) fn swarm(
     }
     let built = builder.with_behaviour(|_| behaviour).map_err(never)?;
     Ok(built.with_swarm_config(idle).with_connection_timeout(DIAL_TIMEOUT).build())
+}
+
+fn quic(identity: &Identity, role: Role, window: u32) -> Boxed<(PeerId, StreamMuxerBox)> {
+    let mut config = quic::Config::new(identity.keypair());
+    config.handshake_timeout = if role == Role::Worker { QUIC_HANDSHAKE_WORKER } else { QUIC_HANDSHAKE };
+    config.keep_alive_interval = QUIC_KEEP_ALIVE;
+    config.max_idle_timeout = DEAD_AFTER_MS;
+    config.max_concurrent_stream_limit = QUIC_STREAMS;
+    config.max_connection_data = window;
+    // One stream gets at most 3/4 of the window: heartbeats must not wait until a snapshot is read.
+    config.max_stream_data = window / 4 * 3;
+    quic::tokio::Transport::new(config).map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection))).boxed()
 }
 
 /// TCP with Noise and Yamux.
@@ -115,14 +108,6 @@ fn tcp(identity: &Identity, window: u32, shared: Arc<Shared>) -> Result<Boxed<(P
 fn tune(socket: &SockRef<'_>) -> std::io::Result<()> {
     socket.set_tcp_user_timeout(Some(Duration::from_millis(DEAD_AFTER_MS.into())))?;
     socket.set_tcp_notsent_lowat(UNSENT_MAX)
-}
-
-/// The system's DNS configuration. Containers may have none: IP addresses and `/etc/hosts` still work then.
-fn name_servers() -> (ResolverConfig, ResolverOpts) {
-    read_system_conf().unwrap_or_else(|error| {
-        warn!(%error, "/etc/resolv.conf has no DNS server: host names are only looked up in /etc/hosts");
-        (ResolverConfig::from_parts(None, vec![], vec![]), ResolverOpts::default())
-    })
 }
 
 /// Flow-control window of a connection, in bytes, given the maximum number of connections. It bounds the throughput to

@@ -1,4 +1,4 @@
-//! Containers and service managers: a full log, no DNS, little memory, a worker as process 1, signals to all processes,
+//! Containers and service managers: a full log, no DNS, a changed address, little memory, a worker as process 1, signals to all processes,
 //! and copied data directories.
 
 use std::fs;
@@ -58,6 +58,25 @@ async fn a_node_and_a_worker_run_with_a_full_log_and_the_node_without_dns() {
     assert!(lost.is_some_and(|lost| lost != "0" && lost != "0.0"), "{lost:?}");
     cluster.stop(0).await;
     cluster.restart(0).await;
+    cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_finds_its_node_when_the_hosts_file_is_corrected() {
+    if mounts_disabled() {
+        return;
+    }
+    let mut cluster = Cluster::start(1, 0).await;
+    let hosts = cluster.config().with_file_name("hosts");
+    fs::write(&hosts, "127.0.0.2 node.test\n").unwrap();
+    cluster.members = cluster.members.replace("/ip4/127.0.0.1/", "/dns/node.test/");
+    let script = "mount --bind \"$0\" /etc/hosts && mount --bind /dev/null /etc/resolv.conf && exec \"$@\"";
+    let launcher = ["unshare", "--mount", "env", "RUST_LOG=info,ciro_mesh=debug", "sh", "-c", script];
+    let worker = fs::read_to_string(cluster.config().with_file_name("worker.toml")).unwrap();
+    cluster.add_worker_through(&[&launcher[..], &[hosts.to_str().unwrap()]].concat(), &worker);
+    cluster.until_worker_logged(0, "dial failed").await;
+    fs::write(&hosts, "127.0.0.1 node.test\n").unwrap();
+    cluster.workers_online(1).await;
     cluster.finish().await;
 }
 
