@@ -35,6 +35,9 @@ use crate::{Api, session};
 
 const MEDIA_TYPE: &str = "application/x-ndjson";
 
+/// A proxy closes a connection that is silent for a minute. A space before the next line's JSON prevents that.
+const SPACE_EVERY: Duration = Duration::from_secs(15);
+
 const PREFER: Header = Header {
     name: "Prefer",
     pattern: ".*",
@@ -128,6 +131,7 @@ impl Wait {
             tokio::select! {
                 _ = send => {}
                 () = out.closed() => {}
+                () = send_spaces(&out) => {}
             }
         });
         head.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
@@ -171,6 +175,14 @@ impl Wait {
 }
 
 type Line = Result<Bytes, Infallible>;
+
+async fn send_spaces(out: &mpsc::Sender<Line>) {
+    loop {
+        tokio::time::sleep(SPACE_EVERY).await;
+        // A full queue has something to send.
+        drop(out.try_send(Ok(Bytes::from_static(b" "))));
+    }
+}
 
 fn line_of(mut json: Vec<u8>) -> Bytes {
     json.push(b'\n');
