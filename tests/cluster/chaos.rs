@@ -4,8 +4,9 @@
 //! records requests for [`crate::harness::history`]. After the last fault everything is repaired and every job is read once more
 //! with a linearizable read. Then the final [`crate::harness::checks`] run on all nodes, and the history is checked.
 //!
-//! Lease reads are enabled, and checked like linearizable ones. They depend on monotonic clocks that run at the same
-//! speed. No fault here changes that: only wall clocks jump, and monotonic time continues while a process is stopped.
+//! An even seed enables lease reads, which are checked like linearizable ones. They depend on monotonic clocks that run at
+//! the same speed. No fault here changes that: only wall clocks jump, and monotonic time continues while a process is
+//! stopped. An odd seed has the default settings, whose fail-over does not wait for a lease.
 //!
 //! `scripts/chaos.sh` runs this, and `scripts/test.sh` runs that script. `CIRO_PROOF_FILE` names a file for the counts
 //! of a run, written when it finished or found a violation.
@@ -77,18 +78,20 @@ fn number<T: FromStr>(name: &str) -> Option<T> {
 }
 
 async fn run(length: Length) {
+    let seed: u64 = number("CIRO_TEST_SEED").expect("scripts/chaos.sh sets CIRO_TEST_SEED");
+    let lease_reads = seed.is_multiple_of(2);
     let settings = [
         // Few entries, so that nodes that were away need a snapshot.
         ("CIRO__CLUSTER__SNAPSHOT_EVERY_ENTRIES", "2000"),
         ("CIRO__CLUSTER__KEEP_ENTRIES", "200"),
-        ("CIRO__API__LEASE_READS", "true"),
+        ("CIRO__API__LEASE_READS", if lease_reads { "true" } else { "false" }),
     ];
     let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let mut cluster = Cluster::start_with_links_and_spares(FOUNDERS, 1, 2, settings).await;
     cluster.add_worker_with(WORKER);
     cluster.workers_online(3).await;
-    let seed = cluster.seed;
-    let load = Load::new(Recorder::new(&cluster.client, &cluster.observer), format!("chaos-{seed}"), FOUNDERS);
+    let recorder = Recorder::new(&cluster.client, &cluster.observer);
+    let load = Load::new(recorder, format!("chaos-{seed}"), FOUNDERS, lease_reads);
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| cluster.tasks.spawn("client", load.clone().client(number, seed ^ (number as u64 + 1))))
         .collect();
@@ -115,7 +118,7 @@ async fn run(length: Length) {
     assert!(verdict.served >= length.requests, "only {} requests were served", verdict.served);
     assert!(verdict.known >= length.operations, "only {} operations could be checked", verdict.known);
     assert!(verdict.unknown > 0 && verdict.refused > 0, "the faults affected no request");
-    assert!(verdict.leased > 0, "no lease read was served");
+    assert!(verdict.leased > 0 || !lease_reads, "no lease read was served");
     assert!(whole, "the time limit came before every fault and {MIXED} rounds of two");
     cluster.finish().await;
     // Written last, because the checks in `finish` may find something that no client saw.

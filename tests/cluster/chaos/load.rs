@@ -71,14 +71,15 @@ pub struct Load {
     name: String,
     /// Permits per node, for half of the clients: a node that hangs can not block all of them.
     places: Arc<[Semaphore]>,
+    lease_reads: bool,
     stopping: Arc<AtomicBool>,
 }
 
 impl Load {
     /// The clients ask the first `nodes` nodes.
-    pub fn new(recorder: Recorder, name: String, nodes: usize) -> Self {
+    pub fn new(recorder: Recorder, name: String, nodes: usize, lease_reads: bool) -> Self {
         let places = (0..nodes).map(|_| Semaphore::new(CLIENTS / 2)).collect();
-        Self { recorder, pool: Arc::default(), name, places, stopping: Arc::default() }
+        Self { recorder, pool: Arc::default(), name, places, lease_reads, stopping: Arc::default() }
     }
 
     /// Tells every client to stop.
@@ -113,8 +114,8 @@ impl Load {
     async fn one(&self, session: &mut Session, node: usize, rng: &mut StdRng) {
         let dice = rng.random_range(0..1_000);
         let consistency = match rng.random_range(0..10) {
-            0..=1 => Consistency::Linearizable,
-            2 => Consistency::Lease,
+            2 if self.lease_reads => Consistency::Lease,
+            0..=2 => Consistency::Linearizable,
             3..=6 => Consistency::Session,
             _ => Consistency::Stale,
         };

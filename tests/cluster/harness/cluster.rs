@@ -64,8 +64,6 @@ pub struct Cluster {
     pub workers: Vec<Worker>,
     pub observer: Observer,
     pub rng: StdRng,
-    /// The seed of [`Self::rng`].
-    pub seed: u64,
     pub tasks: Tasks,
     links: Option<Links>,
     /// Environment variables of every node.
@@ -175,7 +173,6 @@ impl Cluster {
             nodes,
             workers: Vec::new(),
             rng: StdRng::seed_from_u64(seed),
-            seed,
             tasks,
             links,
             network: settings.iter().find(|(name, _)| name == NAME).map_or(NETWORK.to_owned(), |(_, it)| it.clone()),
