@@ -18,9 +18,21 @@ pub async fn read(reader: &mut Reader, count: usize) -> Vec<Record> {
     let mut records = vec![];
     let until = clock::instant() + SOON;
     while records.len() < count && clock::instant() < until {
-        records.extend(reader.read(count - records.len(), 1 << 20, Duration::from_secs(1)).await.unwrap());
+        records.extend(read_once(reader, count - records.len(), 1 << 20, Duration::from_secs(1)).await);
     }
     records
+}
+
+/// Reads again after a passing error, as the intake does. The library reports that all brokers are down also when it
+/// has only closed its first connection before the next one is open.
+pub async fn read_once(reader: &mut Reader, most: usize, bytes: usize, wait: Duration) -> Vec<Record> {
+    let until = clock::instant() + SOON;
+    loop {
+        match reader.read(most, bytes, wait).await {
+            Err(error) if error.is_retryable() && clock::instant() < until => {}
+            read => return read.unwrap(),
+        }
+    }
 }
 
 /// Reads the first `written` records of a partition and makes the reader believe that two more came from the same

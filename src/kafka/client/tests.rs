@@ -17,7 +17,7 @@ use ciro_base::telemetry::alarms::{self, AlarmKind};
 use ciro_domain::kafka::{Header, Partition};
 
 use super::broker::Broker;
-use super::testing::{SOON, read, read_two_more};
+use super::testing::{SOON, read, read_once, read_two_more};
 use crate::{
     Delivery, Error, HEADERS_MAX, Handle, Intake, Message, Mode, Options, Reader, Record, Security, Start, State,
     Timing, Topics, View,

@@ -67,9 +67,9 @@ async fn reading_begins_at_the_assigned_offset() {
     stage.produce("jobs", 0..10).await;
     let mut reader = stage.reader("jobs", 7).await;
     assert_eq!(values(&read(&mut reader, 3).await), ["7", "8", "9"]);
-    assert!(reader.read(10, 1 << 20, Duration::from_millis(200)).await.unwrap().is_empty());
+    assert!(read_once(&mut reader, 10, 1 << 20, Duration::from_millis(200)).await.is_empty());
     reader.assign(&[(partition("jobs", 0), 2), (partition("jobs", 1), 0)]).await.unwrap();
-    let mut records = reader.read(1, 1 << 20, Duration::ZERO).await.unwrap();
+    let mut records = read_once(&mut reader, 1, 1 << 20, Duration::ZERO).await;
     let next = 2 + records.len() as u64;
     assert_eq!(reader.positions()[&partition("jobs", 0)], next, "the old position is replaced");
     records.extend(read(&mut reader, 3 - records.len()).await);
@@ -94,7 +94,7 @@ async fn a_batch_is_bounded_in_records_and_bytes() {
 /// records in several requests, and they are returned in the same portions.
 async fn fills(reader: &mut Reader, (records, bytes): (usize, usize), most: usize) {
     loop {
-        let count = reader.read(records, bytes, SOON).await.unwrap().len();
+        let count = read_once(reader, records, bytes, SOON).await.len();
         assert!((1..=most).contains(&count), "{count} records, at most {most}");
         if count == most {
             return;
@@ -110,7 +110,7 @@ async fn a_paused_partition_resumes_where_it_stopped() {
     assert_eq!(read(&mut reader, 4).await.len(), 4);
     reader.pause(&[partition("jobs", 0)]).await.unwrap();
     stage.produce("jobs", 10..12).await;
-    assert!(reader.read(10, 1 << 20, Duration::from_millis(500)).await.unwrap().is_empty());
+    assert!(read_once(&mut reader, 10, 1 << 20, Duration::from_millis(500)).await.is_empty());
     reader.resume(&[partition("jobs", 0)]).await.unwrap();
     let rest: Vec<String> = (4..12).map(|n| n.to_string()).collect();
     assert_eq!(values(&read(&mut reader, 8).await), rest);
@@ -121,11 +121,11 @@ async fn a_cancelled_read_loses_no_records() {
     let stage = Stage::new(&[("jobs", 1)]);
     let mut reader = stage.reader("jobs", 0).await;
     for round in 0..5 {
-        let waiting = tokio::time::timeout(Duration::from_millis(30), reader.read(10, 1 << 20, SOON));
+        let waiting = tokio::time::timeout(Duration::from_millis(30), read_once(&mut reader, 10, 1 << 20, SOON));
         let (_, given_up) = tokio::join!(stage.produce("jobs", round * 10..round * 10 + 10), waiting);
         if let Ok(records) = given_up {
             // The read was faster than the timeout. That proves nothing, but no record may be lost either.
-            let left = 10 - records.unwrap().len();
+            let left = 10 - records.len();
             assert_eq!(read(&mut reader, left).await.len(), left);
         } else {
             let expected: Vec<String> = (round * 10..round * 10 + 10).map(|n| n.to_string()).collect();
@@ -290,7 +290,7 @@ async fn group_offsets_are_committed_for_dashboards() {
     loop {
         reader.note_offsets(&[(partition("jobs", 0), 42)]).await.unwrap();
         // The commit's callback runs while reading.
-        reader.read(1, 1, Duration::from_millis(50)).await.unwrap();
+        read_once(&mut reader, 1, 1, Duration::from_millis(50)).await;
         let mut list = TopicPartitionList::new();
         list.add_partition("jobs", 0);
         let noted = dashboard.committed_offsets(list, SOON).unwrap();

@@ -28,7 +28,7 @@ async fn records_of_one_key_keep_their_order_and_their_partition() {
         let expected: Vec<String> = (0..200).filter(|n| n % 7 == usize::from(key)).map(|n| n.to_string()).collect();
         assert_eq!(ours.iter().map(|record| values(&[(*record).clone()]).remove(0)).collect::<Vec<_>>(), expected);
     }
-    assert!(reader.read(1, 1, Duration::from_millis(300)).await.unwrap().is_empty(), "there are no duplicates");
+    assert!(read_once(&mut reader, 1, 1, Duration::from_millis(300)).await.is_empty(), "there are no duplicates");
 }
 
 #[tokio::test]
