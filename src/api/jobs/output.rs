@@ -3,6 +3,9 @@
 //! Small outputs are in the replicated state, and larger ones are stored files. One that is not stored, or not any more,
 //! is fetched from the worker that produced it.
 //!
+//! Clients pay for a job again if its output is gone. So a node says that only from the newest state, and not while a
+//! member or a worker on which the cluster counts is out of reach.
+//!
 //! The bytes of a complete 200 response have the digest that the worker signed. A partial response (206) from a worker
 //! or a bucket is not verified, so clients that join parts must compare the whole themselves.
 //!
@@ -15,6 +18,7 @@ use bytes::Bytes;
 use ciro_domain::files::{File, FileKey, FileRef, Owner};
 use ciro_domain::job::Outcome;
 use ciro_domain::run::Run;
+use ciro_domain::worker::Liveness;
 use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::fetch;
 use futures::{StreamExt, stream};
@@ -25,6 +29,8 @@ use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, download, files};
 
+const REPAIR: &str = "Submit the job again. For a batch, `job submit --update` runs the jobs whose outputs are gone.";
+
 /// An output and where it is.
 struct Output {
     content: FileRef,
@@ -32,18 +38,37 @@ struct Output {
     stored: Option<(FileKey, File)>,
     /// Workers that have the output: first the one whose result counts, then those that returned the same output.
     workers: Vec<WorkerId>,
+    /// One of them is online, or the cluster still waits for its copy.
+    counts_on_workers: bool,
 }
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
-    let id = request.job()?;
-    let output = read_result(&api, id, |state, job, outcome| Output {
-        content: FileRef { sha256: outcome.output_sha256, size: outcome.output_size },
-        inline: state.output(id).cloned(),
-        stored: state.stored_output(job),
-        workers: workers_with_output(job, outcome),
-    })
-    .await?;
-    download::answer(&request, output.content, async |range| body(&api, &request, &output, range).await).await
+    let is_gone = |problem: &Problem| matches!(problem.code, Code::OutputGone | Code::FileLost);
+    match send(&api, &request).await {
+        Err(problem) if is_gone(&problem) => api.client().wait_linearizable(api.limits().read_deadline).await?,
+        sent => return sent,
+    };
+    send(&api, &request).await.map_err(|problem| if is_gone(&problem) { problem.hint(REPAIR) } else { problem })
+}
+
+async fn send(api: &Api, request: &Request) -> Result<Response, Problem> {
+    let output = read_result(api, request.job()?, Output::of).await?;
+    download::answer(request, output.content, async |range| body(api, request, &output, range).await).await
+}
+
+impl Output {
+    fn of(state: &State, job: &Job, outcome: &Outcome) -> Self {
+        let workers = workers_with_output(job, outcome);
+        let is_online = |id: &WorkerId| state.worker(*id).is_some_and(|worker| worker.verdict != Liveness::Offline);
+        let is_awaited = state.files().is_unstored(&FileKey::of(job.source, outcome.output_sha256));
+        Self {
+            content: FileRef { sha256: outcome.output_sha256, size: outcome.output_size },
+            inline: state.output(job.id).cloned(),
+            stored: state.stored_output(job),
+            counts_on_workers: is_awaited || workers.iter().any(is_online),
+            workers,
+        }
+    }
 }
 
 /// Like a checkpoint, it is only for the job's client.
@@ -51,7 +76,8 @@ pub async fn get_kept(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
     let kept = |_: &State, job: &Job| {
         let unsaved = job.spec.unsaved().filter(|_| Owner::of(job.source) == Owner::of(request.caller.source))?;
-        Some(Output { content: unsaved.kept?, inline: None, stored: None, workers: vec![unsaved.worker] })
+        let workers = vec![unsaved.worker];
+        Some(Output { content: unsaved.kept?, inline: None, stored: None, workers, counts_on_workers: true })
     };
     let unknown = || Problem::new(Code::UnknownFile, format!("no worker keeps a save of job {id} for this client"));
     let output = read_any_job(&api, id, kept).await?.0.ok_or_else(unknown)?;
@@ -74,7 +100,10 @@ async fn body(api: &Api, request: &Request, output: &Output, range: Range<u64>) 
     }
     let Some((key, file)) = output.stored else { return from_workers(api, request, output, range).await };
     match files::body(api, request, key, file, range.clone()).await {
-        Err(problem) => from_workers(api, request, output, range).await.map_err(|_| problem),
+        Err(problem) => from_workers(api, request, output, range).await.map_err(|of_workers| {
+            let may_pass = matches!(of_workers.code, Code::OutputUnreachable | Code::Overloaded);
+            if problem.code == Code::FileLost && may_pass { of_workers } else { problem }
+        }),
         sent => sent,
     }
 }
@@ -91,7 +120,13 @@ async fn from_workers(api: &Api, request: &Request, output: &Output, range: Rang
             Err(missed) => failed = failed.into_iter().chain([missed]).reduce(prefer_temporary),
         }
     }
-    Err(missed(failed.unwrap_or_else(|| fetch::Missed::Gone(WorkerId::default()))))
+    Err(match failed.unwrap_or_else(|| fetch::Missed::Gone(WorkerId::default())) {
+        fetch::Missed::Unreachable(worker) if !output.counts_on_workers => Problem::new(
+            Code::OutputGone,
+            format!("the cluster no longer stores the output, and worker {worker} is offline"),
+        ),
+        failed => missed(failed),
+    })
 }
 
 /// Prefers a temporary error to a permanent one, and otherwise the earlier error.

@@ -23,6 +23,10 @@ impl Files {
         self.unstored.after(cursor).map(|(key, output)| (*key, *output))
     }
 
+    pub fn is_unstored(&self, key: &FileKey) -> bool {
+        self.unstored.contains(key)
+    }
+
     pub fn unstored_count(&self) -> usize {
         self.unstored.len()
     }
