@@ -10,6 +10,7 @@ pub(crate) mod groups;
 pub(crate) mod job;
 pub(crate) mod job_filters;
 pub(crate) mod job_list;
+pub(crate) mod large_outputs;
 pub(crate) mod logs;
 pub(crate) mod output_dir;
 pub(crate) mod receipt;

@@ -23,6 +23,8 @@ pub struct Call {
     pub(crate) limit: Duration,
     /// Accept any status, even 503, from the first reachable node.
     pub(crate) any_status: bool,
+    /// Ask only for the first byte of a download.
+    pub(crate) is_probe: bool,
     /// The codes of problems that are not worth asking another node, or asking again.
     pub(crate) final_codes: Vec<&'static str>,
     /// Gets the rest of the answer to a submission that asks for its job's end.
@@ -32,6 +34,11 @@ pub struct Call {
 impl Call {
     pub fn get(path: impl Into<String>) -> Self {
         Self::new(Method::GET, path.into(), true)
+    }
+
+    /// Finds out whether a download would begin.
+    pub fn probe(path: impl Into<String>) -> Self {
+        Self { is_probe: true, ..Self::get(path) }
     }
 
     /// DELETE is idempotent, so the call may be repeated.
@@ -65,6 +72,7 @@ impl Call {
             repeatable,
             limit,
             any_status: false,
+            is_probe: false,
             final_codes: Vec::new(),
             awaited: None,
         }

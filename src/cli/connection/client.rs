@@ -393,6 +393,9 @@ impl Client {
         if let Some(key) = &call.key {
             request = request.header("Idempotency-Key", key);
         }
+        if call.is_probe {
+            request = request.header("Range", "bytes=0-0");
+        }
         if call.awaited.is_some() {
             request = request.header("Prefer", awaited_end::PREFERENCE);
         }

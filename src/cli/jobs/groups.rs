@@ -222,6 +222,7 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
         batch.ensure_current().and_then(|()| batch.ensure_complete())?;
     }
     crate::money::batch_warnings::warn(&ended, client).await;
+    super::large_outputs::warn_of_unstored(client, &ended).await;
     judge(&ended)
 }
 

@@ -68,7 +68,8 @@ pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Li
             Some(index) => call.query("min_index", index),
             None => call.query("consistency", "linearizable"),
         };
-        let answer = client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await?;
+        let answer = client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await;
+        let answer = answer.map_err(|failure| with_next_steps(failure, id))?;
         super::checkpoint_warnings::warn(id, &answer.body);
         if is_final(&answer.body) {
             return Ok(answer.body);
@@ -81,6 +82,18 @@ pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Li
             )));
         }
     }
+}
+
+/// An outage ends the wait, but not the job.
+fn with_next_steps(failure: Failure, id: &str) -> Failure {
+    if failure.kind != Kind::Unreachable {
+        return failure;
+    }
+    let advice = failure.hint.as_ref().map(|hint| format!("{hint}\n       ")).unwrap_or_default();
+    failure.hint(format!(
+        "{advice}no job was cancelled: `ciro-coordinator job wait {id}` continues waiting, and `job cancel {id}` cancels \
+         it. Both also take --tag, and --patience 1h outlasts a longer outage"
+    ))
 }
 
 /// Prints why a job waits, for example because no worker runs its type, and again whenever that changes. Never returns.
@@ -126,17 +139,6 @@ pub(crate) fn is_final(job: &Value) -> bool {
     matches!(job["state"].as_str(), Some("completed" | "failed" | "cancelled"))
 }
 
-/// Names the jobs whose outputs are not safe from the end of their workers.
-fn warn_of_unstored(jobs: &[Value]) {
-    let unstored: Vec<&Value> = jobs.iter().filter(|job| job["output_stored"] == false).collect();
-    let Some(first) = unstored.first() else { return };
-    let others = if unstored.len() > 1 { format!(" and of {} more", unstored.len() - 1) } else { String::new() };
-    say(&format!(
-        "warning: the cluster does not store the output of job {}{others}. Only the worker has it, so fetch it soon",
-        output::cell(&first["id"])
-    ));
-}
-
 /// Says once for each command that a job has paid for far more time than it used, and what helps.
 pub(crate) fn warn_of_unused_time(jobs: &[Value]) {
     static WARNING: Once = Once::new();
@@ -160,7 +162,6 @@ fn warn_of_raised_calls(jobs: &[Value]) {
 
 /// Returns an error unless every job completed.
 pub(crate) fn judge(jobs: &[Value]) -> Result<(), Failure> {
-    warn_of_unstored(jobs);
     warn_of_unused_time(jobs);
     jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&output::cell(&job["id"]), job));
     warn_of_raised_calls(jobs);

@@ -147,6 +147,7 @@ pub async fn job(client: &Client, id: &str, as_json: bool) -> Result<(), Failure
             show(entry, as_json)?;
         }
         if wait::is_final(&job) {
+            super::large_outputs::warn_of_unstored(client, std::slice::from_ref(&job)).await;
             return wait::judge(&[job]);
         }
         // Waits for an event of this job, or for the time to read the history again.

@@ -9,6 +9,7 @@ use super::submission_log::SubmissionLog;
 use crate::Remote;
 use crate::connection::client::{Client, fresh, job_path};
 use crate::error::{Failure, Kind};
+use crate::jobs::large_outputs::warn_of_unstored;
 use crate::jobs::wait;
 use crate::money::bill;
 use crate::terminal::output;
@@ -115,7 +116,10 @@ pub(crate) async fn show_one(
     }
     match (failure, job) {
         (Some(failure), _) => Err(failure),
-        (None, Some(job)) if waited => wait::judge(&[job]),
+        (None, Some(job)) if waited => {
+            warn_of_unstored(client, std::slice::from_ref(&job)).await;
+            wait::judge(&[job])
+        }
         (None, _) => Ok(()),
     }
 }
@@ -174,6 +178,7 @@ pub(crate) async fn show_many(
         return Ok(());
     }
     crate::money::batch_warnings::warn(&jobs, client).await;
+    warn_of_unstored(client, &jobs).await;
     wait::judge(&jobs)
 }
 

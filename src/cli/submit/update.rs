@@ -6,10 +6,12 @@
 //! Invariants
 //!
 //! * From its first submission until the list is stored, the batch counts as unfinished.
+//! * An input runs again for its output only if the cluster says that this is gone.
 //! * Other clients' jobs are not used, and the jobs of other batches are not cancelled.
 
 mod keys;
 mod members;
+mod outputs;
 mod reuse;
 
 use std::collections::BTreeSet;
@@ -39,6 +41,8 @@ struct Input {
     name: String,
     /// The earlier job that is used for it.
     reused: Option<Value>,
+    /// An earlier job would be used, but its output is gone.
+    has_lost_output: bool,
 }
 
 /// Returns the job of each input.
@@ -80,7 +84,7 @@ pub(super) async fn run(
         submitted = submit_all(async |item| keys.send(item).await, due, &shown, log).await.into_iter();
     }
     let (mut outcomes, mut chosen) = (vec![], vec![]);
-    for Input { source, name, reused } in inputs {
+    for Input { source, name, reused, .. } in inputs {
         let reused = reused.map(|job| Outcome::of(source.name(), String::new(), Ok(job)));
         let Some(outcome) = reused.or_else(|| submitted.next()) else { continue };
         chosen.push(outcome.job.as_ref().map(|job| (cell(&job["id"]), name)));
@@ -103,7 +107,10 @@ fn named_inputs(args: &JobArgs, spec: &Map<String, Value>, sources: Vec<Source>)
         return Err(Failure::usage(format!("--update knows inputs by their paths{}", which.unwrap_or_default()))
             .hint("name files or directories, or use --input-of with a tag, and leave out --name"));
     }
-    let input = |(source, label)| Input { source, name: own_name.clone().or(label).unwrap_or_default(), reused: None };
+    let input = |(source, label)| {
+        let name = own_name.clone().or(label).unwrap_or_default();
+        Input { source, name, reused: None, has_lost_output: false }
+    };
     Ok(sources.into_iter().zip(labels).map(input).collect())
 }
 
@@ -115,12 +122,20 @@ fn say_plan(inputs: &[Input], jobs: &[Value]) {
     let members = || jobs.iter().filter(|job| job["replaced"] != true);
     let mut newest: std::collections::BTreeMap<&str, &Value> =
         members().map(|job| (name_of(job).unwrap_or_default(), job)).collect();
-    let due = inputs.iter().filter(|input| input.reused.is_none());
+    let lost: Vec<&str> = inputs.iter().filter(|input| input.has_lost_output).map(|input| &*input.name).collect();
+    let due = inputs.iter().filter(|input| input.reused.is_none() && !input.has_lost_output);
     let earlier: Vec<Option<&Value>> = due.map(|input| newest.get(&*input.name).copied()).collect();
     let new = earlier.iter().filter(|job| job.is_none()).count();
     let changed = earlier.iter().filter(|job| job.is_some_and(is_usable)).count();
     let (all, failed) = (counted(inputs.len(), "input"), earlier.len() - new - changed);
-    say(&format!("{} of {all} will run: {new} new, {changed} changed, {failed} failed or cancelled", earlier.len()));
+    let reasons = format!("{new} new, {changed} changed, {failed} failed or cancelled");
+    if lost.is_empty() {
+        say(&format!("{} of {all} will run: {reasons}", earlier.len()));
+    } else {
+        let gone = counted_as(lost.len(), "whose output is", "whose outputs are");
+        say(&format!("{} of {all} will run: {reasons}, {gone} gone", earlier.len() + lost.len()));
+        say_lost(&lost);
+    }
 
     for input in inputs {
         newest.remove(&*input.name);
@@ -134,6 +149,12 @@ fn say_plan(inputs: &[Input], jobs: &[Value]) {
     if !gone.is_empty() {
         say(&format!("these inputs are gone, and their jobs leave the batch: {}", first_names(&gone, gone.len())));
     }
+}
+
+fn say_lost(names: &[&str]) {
+    let names = if names == [""] { String::new() } else { format!(": {}", first_names(names, names.len())) };
+    say(&format!("outputs have expired or were lost{names}"));
+    say("let their jobs end before you update a later stage, which keeps its jobs if the outputs are the same again");
 }
 
 /// An update starts every job from the beginning.

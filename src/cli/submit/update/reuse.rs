@@ -2,21 +2,27 @@
 //!
 //! A job fits an input if the file's name and content are equal, and the node finds the options equal. For a completed
 //! job only those options count that can change its output. Each job is used for at most one input.
+//!
+//! A parent that has made the same large output again, from the same input, stands for the earlier parent. So an
+//! output that was gone does not cost the later stages too.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use super::members::Members;
+use super::outputs::{self, Outputs};
 use super::{Input, is_usable};
 use crate::connection::client::{Call, Client, job_path};
 use crate::error::Failure;
-use crate::jobs::batch::{first_names, name_of};
+use crate::jobs::batch::name_of;
 use crate::submit::AT_ONCE;
 use crate::submit::sender::Sender;
-use crate::terminal::output::{self, cell, say};
+use crate::terminal::output::{self, cell};
+
+/// By file name and content.
+type Groups<'a> = BTreeMap<(String, String), Alike<'a>>;
 
 /// The inputs with one file name and one content, and the jobs that had those.
 #[derive(Default)]
@@ -29,7 +35,29 @@ struct Alike<'a> {
     checkpoints: Vec<Value>,
 }
 
+/// The jobs that can be used for such inputs, and the number of those that lack only their outputs.
+#[derive(Default)]
+struct Fitting {
+    jobs: Vec<Value>,
+    without_output: usize,
+}
+
 impl Alike<'_> {
+    /// Fails if an input would run only because an output is out of reach.
+    async fn sift(&self, outputs: &Outputs<'_>, client: &Client) -> Result<Fitting, Failure> {
+        let (mut fitting, mut doubt) = (Fitting::default(), None);
+        for &job in &self.jobs {
+            if self.is_done_by(job, client).await? {
+                match outputs.keep(job).await {
+                    Ok(true) => fitting.jobs.push(job.clone()),
+                    Ok(false) => fitting.without_output += 1,
+                    Err(failure) => doubt = Some(failure),
+                }
+            }
+        }
+        doubt.filter(|_| fitting.jobs.len() < self.inputs.len()).map_or(Ok(fitting), Err)
+    }
+
     async fn is_done_by(&self, job: &Value, client: &Client) -> Result<bool, Failure> {
         if fits(job, &self.submission, client).await? {
             return Ok(true);
@@ -52,34 +80,36 @@ pub(super) async fn choose(
     sender: &Sender<'_>,
     client: &Client,
 ) -> Result<(), Failure> {
-    let groups = group(inputs, members, sender).await?;
-    let (outputs, bar) = (Outputs::default(), output::progress(groups.len() as u64, "comparing"));
-    let compare = async |mut alike: Alike<'_>| {
-        let mut fitting = vec![];
-        for job in std::mem::take(&mut alike.jobs) {
-            if alike.is_done_by(job, client).await? && outputs.has(job, client).await? {
-                fitting.push(job.clone());
-            }
-        }
+    let groups = group(inputs, members, sender, client).await?;
+    let (outputs, bar) = (Outputs::new(client), output::progress(groups.len() as u64, "comparing"));
+    let compare = async |alike: Alike<'_>| {
+        let found = alike.sift(&outputs, client).await?;
         bar.inc(1);
-        Ok::<_, Failure>((alike.inputs, fitting))
+        Ok::<_, Failure>((alike.inputs, found))
     };
     let compared: Result<Vec<_>, _> = stream::iter(groups).map(compare).buffer_unordered(AT_ONCE).try_collect().await;
     bar.finish_and_clear();
-    for (places, jobs) in compared? {
+    for (places, Fitting { jobs, without_output }) in compared? {
         assign(inputs, &places, jobs);
+        let due: Vec<usize> = places.into_iter().filter(|place| inputs[*place].reused.is_none()).collect();
+        due.into_iter().take(without_output).for_each(|place| inputs[place].has_lost_output = true);
     }
     outputs.warn();
     Ok(())
 }
 
 /// Without lists, a member has the name of its job, so the whole names must be equal.
-async fn group<'a>(inputs: &[Input], members: &'a Members<'_>, sender: &Sender<'_>) -> Result<Vec<Alike<'a>>, Failure> {
+async fn group<'a>(
+    inputs: &[Input],
+    members: &'a Members<'_>,
+    sender: &Sender<'_>,
+    client: &Client,
+) -> Result<Vec<Alike<'a>>, Failure> {
     let file_name = |name: &str| match name.rsplit_once('/') {
         Some((_, last)) if members.revision.is_some() => last.to_owned(),
         _ => name.to_owned(),
     };
-    let mut groups = BTreeMap::<(String, String), Alike<'a>>::new();
+    let mut groups = Groups::new();
     for job in members.jobs.iter().filter(|job| is_usable(job)) {
         let name = file_name(job["name"].as_str().unwrap_or_default());
         groups.entry((name, content_of(job))).or_default().jobs.push(job);
@@ -93,18 +123,44 @@ async fn group<'a>(inputs: &[Input], members: &'a Members<'_>, sender: &Sender<'
     let names: BTreeSet<String> = groups.keys().map(|(name, _)| name.clone()).collect();
     let known = inputs.iter().enumerate().filter(|(_, input)| names.contains(&file_name(&input.name)));
     let bar = output::progress(known.clone().count() as u64, "reading");
-    let read = async |(place, input): (usize, &Input)| (place, sender.with_digest_of(&input.source).await);
-    let mut submissions = stream::iter(known).map(read).buffered(AT_ONCE);
-    while let Some((place, submission)) = submissions.next().await {
-        let submission = submission.inspect_err(|_| bar.finish_and_clear())?;
+    let read = async |(place, input): (usize, &Input)| {
+        let mut submission = sender.with_digest_of(&input.source).await?;
+        if let Some(parent) = earlier_parent(&groups, file_name(&input.name), &submission, client).await? {
+            submission["input_of"] = parent.into();
+        }
+        bar.inc(1);
+        Ok::<_, Failure>((place, submission))
+    };
+    let submissions: Result<Vec<_>, _> = stream::iter(known).map(read).buffered(AT_ONCE).try_collect().await;
+    bar.finish_and_clear();
+    for (place, submission) in submissions? {
         if let Some(alike) = groups.get_mut(&(file_name(&inputs[place].name), content_of(&submission))) {
             alike.inputs.push(place);
             alike.submission = submission;
         }
-        bar.inc(1);
     }
-    bar.finish_and_clear();
     Ok(groups.into_values().filter(|alike| !alike.inputs.is_empty()).collect())
+}
+
+/// The parent of an earlier job with this file name, if the submission's parent has only repeated its work.
+async fn earlier_parent(
+    groups: &Groups<'_>,
+    name: String,
+    submission: &Value,
+    client: &Client,
+) -> Result<Option<String>, Failure> {
+    let is_new = |parent: &&str| !groups.contains_key(&(name.clone(), (*parent).to_owned()));
+    let Some(parent) = submission["input_of"].as_str().filter(is_new) else { return Ok(None) };
+    let Some(digest) = outputs::large_digest(client, parent).await? else { return Ok(None) };
+    let named = groups.range((name.clone(), String::new())..).take_while(|((other, _), _)| *other == name);
+    for job in named.flat_map(|(_, alike)| &alike.jobs).filter(|job| job["input"]["sha256"] == *digest) {
+        if let Some(earlier) = job["input_of"].as_str()
+            && outputs::had_same_input(client, [earlier, parent]).await?
+        {
+            return Ok(Some(earlier.to_owned()));
+        }
+    }
+    Ok(None)
 }
 
 /// The parent or the digest of the input of a job, or of a submission.
@@ -138,43 +194,5 @@ fn assign(inputs: &mut [Input], places: &[usize], mut jobs: Vec<Value>) {
     others.sort_by_key(|job| (job["state"] == "completed", job["replaced"] != true));
     for input in places {
         inputs[*input].reused = inputs[*input].reused.take().or_else(|| others.pop());
-    }
-}
-
-/// Finds the completed jobs whose large outputs neither the cluster nor their workers deliver.
-#[derive(Default)]
-struct Outputs {
-    lost: RefCell<Vec<String>>,
-    unreachable_workers: RefCell<BTreeSet<String>>,
-}
-
-impl Outputs {
-    async fn has(&self, job: &Value, client: &Client) -> Result<bool, Failure> {
-        let (id, worker) = (cell(&job["id"]), cell(&job["worker_id"]));
-        if job["output_stored"] != false {
-            return Ok(true);
-        }
-        if !self.unreachable_workers.borrow().contains(&worker) {
-            match client.open(&format!("{}/output", job_path(&id)), &[("Range", "bytes=0-0")]).await {
-                Ok(_) => return Ok(true),
-                Err(gone) if gone.has_code("output_gone") || gone.has_code("output_damaged") => {}
-                Err(away) if away.has_code("output_unreachable") => {
-                    self.unreachable_workers.borrow_mut().insert(worker);
-                }
-                Err(failure) => return Err(failure),
-            }
-        }
-        self.lost.borrow_mut().push(name_of(job).unwrap_or(&id).to_owned());
-        Ok(false)
-    }
-
-    fn warn(&self) {
-        let lost = self.lost.borrow();
-        if !lost.is_empty() {
-            say(&format!(
-                "these jobs are not used, because their outputs are gone: {}",
-                first_names(&lost, lost.len())
-            ));
-        }
     }
 }
