@@ -13,7 +13,7 @@
 //!
 //! * The exit code is the line's, or [`FAILED`] if the line has not run or was refused.
 //! * Files are written only after the line has succeeded.
-//! * A signal cancels the job.
+//! * A signal cancels the job. An outage of the cluster only delays its end.
 
 mod answer;
 mod changes;
@@ -43,6 +43,8 @@ mod writing;
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Once;
+use std::time::Duration;
 
 use ciro_blobs::archive;
 use nix::sys::stat::{Mode, umask};
@@ -54,10 +56,10 @@ use self::invocation::{Line, Options};
 use self::report::Report;
 use self::request::{Request, Surroundings};
 use self::rights::Terms;
-use super::error::{Failure, cannot};
+use super::error::{Failure, Kind, cannot};
 use super::submit::{self, Prepared, Script};
-use crate::connection::client::{Client, fresh, job_path};
-use crate::jobs::download::Wanted;
+use crate::connection::client::Client;
+use crate::jobs::download::{self, Wanted};
 use crate::jobs::logs::{Log, Style};
 use crate::jobs::{groups, wait};
 use crate::terminal::output::{self, say};
@@ -67,6 +69,9 @@ use crate::uploads::upload::{self, Content};
 
 /// As for `docker run` and `timeout`.
 const FAILED: u8 = 125;
+
+/// Between the tries to reach a cluster that is away.
+const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The job type of a worker that offers its own shell. Its command gets `{input}`, `{files}` and `{outputs}`.
 pub(super) const JOB_TYPE: &str = "ciro_sh";
@@ -154,8 +159,9 @@ async fn finish(client: &Client, id: &str, job: &Value) -> Result<tempfile::Temp
     if let Some(failure) = log.show_from(1).await.err().filter(|failure| !failure.has_code("unknown_attempt")) {
         say(&format!("ciro-sh: warning: standard error is not shown: {}", failure.message));
     }
-    wait::judge(&[wait::wait(client, id, job["submitted_index"].as_u64(), wait::Limit::none()).await?])?;
-    let result = client.call(&fresh(&format!("{}/result", job_path(id)))).await?.body;
+    let ended = async || wait::wait(client, id, job["submitted_index"].as_u64(), wait::Limit::none()).await;
+    wait::judge(&[outlast_outage(id, ended).await?])?;
+    let result = outlast_outage(id, async || download::read_result(client, id).await).await?;
     let directory = tempfile::tempdir().map_err(upload::no_temporary)?;
     let packed = directory.path().join("packed");
     Wanted::of(id, &result)?.quiet().save(client, &packed).await?;
@@ -164,10 +170,25 @@ async fn finish(client: &Client, id: &str, job: &Value) -> Result<tempfile::Temp
     Ok(directory)
 }
 
+/// No later command could write the files of the line, and its job is paid all the same.
+async fn outlast_outage(id: &str, step: impl AsyncFn() -> Result<Value, Failure>) -> Result<Value, Failure> {
+    static NOTICE: Once = Once::new();
+    loop {
+        match step().await {
+            Err(away) if away.kind == Kind::Unreachable => NOTICE.call_once(|| {
+                say(&format!("ciro-sh: {}; job {id} continues, and ciro-sh keeps waiting for it", away.message));
+            }),
+            done => return done,
+        }
+        tokio::time::sleep(OUTAGE_PAUSE).await;
+    }
+}
+
 async fn cancel(client: &Client, id: &str) -> Result<(), Failure> {
     match groups::cancel(client, id).await {
         Err(failure) if failure.has_code("already_finished") => Ok(()),
-        other => other.map(drop).map_err(|failure| failure.hint(format!("job {id} may still run"))),
+        Err(failure) => Err(failure.hint(format!("the job may still run: `ciro-coordinator job cancel {id}` ends it"))),
+        Ok(_) => Ok(()),
     }
 }
 
