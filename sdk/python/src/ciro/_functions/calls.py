@@ -21,7 +21,7 @@ from .._transport import log
 from . import counts, repeats
 from .on_worker._ciro import failure_log
 from .options import FunctionOptions, is_compared, saves
-from .outcomes import has_failed, outcomes_of
+from .outcomes import has_failed, is_gone, outcomes_of
 from .results.advice import advice_on
 from .results.origin import Origin
 from .results.remote_errors import printable
@@ -166,7 +166,7 @@ class AsyncCalls(Generic[R]):
         """Runs the failed and cancelled calls once more, and returns the results of all calls in their order.
 
         It uses the results of earlier repeats, also those of another process with the same `key`.
-        A call whose job retention has removed runs again. One whose result this client cannot read does not.
+        A call whose job or result is gone runs again. One whose result this client cannot read does not.
         """
         if not self._repeater:
             hint = f"The function's repeat_failed(items, key={self.key!r}) runs the failed ones again."
@@ -176,7 +176,7 @@ class AsyncCalls(Generic[R]):
             newest = {place: outcome for place, outcome in enumerate(outcomes) if has_failed(outcome)}
             if key := await self._add_repeats(newest):
                 failed = [place for place, outcome in newest.items() if has_failed(outcome)]
-                await self._warn_of_checkpoints([newest[place] for place in failed])
+                await self._warn_of_checkpoints([newest[place] for place in failed if not is_gone(newest[place])])
                 self._note_repeat(key, [])
                 await self._take(await self._repeater.submit(failed, key), failed, newest)
         outcomes = [newest.get(place, outcome) for place, outcome in enumerate(outcomes)]
@@ -193,7 +193,7 @@ class AsyncCalls(Generic[R]):
         """Updates the outcomes of failed calls from the repeats that exist. Returns the next one's key, if any fail."""
         key, self._used = self.key, []
         while failed := [place for place, outcome in newest.items() if has_failed(outcome)]:
-            before_retention = [place for place in failed if not _is_removed(newest[place])]
+            before_retention = [place for place in failed if not (_is_removed(newest[place]) or is_gone(newest[place]))]
             likely = [failed, before_retention] if 0 < len(before_retention) < len(failed) else [failed]
             repeat = await repeats.after(self.jobs[0]._transport, key, len(self), likely)
             key = repeat.jobs.key
@@ -369,8 +369,9 @@ class AsyncCalls(Generic[R]):
         except (VerificationError, JobFailed) as error:
             outcomes = [error] * count
         except ApiError as error:
-            if error.code != "output_gone":
+            if not is_gone(error):
                 raise
+            error.hint = "Call the function again. For a map, its repeat_failed(items, key=…) runs only such calls."
             outcomes = [error] * count
         for place, outcome in enumerate(outcomes, first):
             if isinstance(outcome, RemoteError) and outcome.code == "crash":

@@ -5,16 +5,15 @@ The label `map_size` says it. Without the label only results do, and a failed or
 Invariant: a number that neither a label nor the results prove is a lower bound, and comes with a warning.
 """
 
-import contextlib
 from collections.abc import Sequence
 
-from .._errors import JobFailed, VerificationError
+from .._errors import ApiError, JobFailed, VerificationError
 from .._jobs import AsyncJob
 from .._keyed import MapSize, find_map, size_in, submission_of
 from .._tasks import in_order
 from .._transport import log
 from .options import FunctionOptions
-from .outcomes import outcomes_of
+from .outcomes import is_gone, outcomes_of
 
 
 async def of_any_jobs(jobs: Sequence[AsyncJob], options: FunctionOptions) -> list[int]:
@@ -65,8 +64,11 @@ async def _by_results(jobs: Sequence[AsyncJob], options: FunctionOptions, total:
 
 async def _in_first_result(jobs: Sequence[AsyncJob], options: FunctionOptions) -> int:
     for job in jobs:
-        with contextlib.suppress(JobFailed, VerificationError):
+        try:
             return len(await outcomes_of(job, await job.result(), None, options, None))
+        except (JobFailed, VerificationError, ApiError) as error:
+            if isinstance(error, ApiError) and not is_gone(error):
+                raise
     return 0
 
 

@@ -178,7 +178,7 @@ class AsyncFunction(Wrapper[P, R]):
         """Runs the failed and cancelled calls of the map with this key once more, and returns all results in order.
 
         `items` and `batch` must be those of the map. The calls run with today's function, files and packages.
-        A call that has succeeded, also in an earlier repeat, keeps its result unless retention has removed that.
+        A call that has succeeded, also in an earlier repeat, keeps its result unless that is gone.
         """
         calls = await self._start(arguments_of(items), key, batch, budget, None, only_finds=True)
         return await calls.repeat_failed(return_exceptions=return_exceptions)

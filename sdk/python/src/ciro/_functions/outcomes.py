@@ -5,7 +5,7 @@ import io
 import tempfile
 from typing import Any
 
-from .._errors import JobFailed, RemoteError
+from .._errors import ApiError, JobFailed, RemoteError
 from .._jobs import AsyncJob
 from .._results import AsyncResult
 from .options import FunctionOptions
@@ -17,7 +17,12 @@ _RESULT_BYTES = 256 << 20
 
 def has_failed(outcome: object) -> bool:
     """A result that only this client cannot read is no failure: its call may have succeeded, and is paid."""
-    return isinstance(outcome, RemoteError | JobFailed)
+    return isinstance(outcome, RemoteError | JobFailed) or is_gone(outcome)
+
+
+def is_gone(outcome: object) -> bool:
+    """Whether neither the cluster nor a worker has the result any more. One that is only out of reach is not gone."""
+    return isinstance(outcome, ApiError) and outcome.code in ("output_gone", "file_lost")
 
 
 async def outcomes_of(
