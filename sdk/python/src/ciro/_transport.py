@@ -27,6 +27,7 @@ from urllib.parse import urlsplit
 import aiohttp
 
 from ._errors import ApiError, CiroError, Unreachable, VerificationError
+from ._frozen import FreezeWatch
 from ._identity import MOVED
 from ._login import Login
 from ._members import HEADER as MEMBERS
@@ -76,7 +77,10 @@ class Transport:
         # By whether their requests wait.
         self._pools: dict[bool, aiohttp.ClientSession] = {}
         self._responses: weakref.WeakSet[aiohttp.ClientResponse] = weakref.WeakSet()
+        self._freezes = FreezeWatch(self._probe)
         self._is_closed = self._has_answered = False
+        # When a node has last answered without an error of its own.
+        self.served_at: float | None = None
         self._session, self._session_index = "", -1
         self._warnings: set[str] = set()
         self.has_warned_of_unused_time = False
@@ -88,6 +92,7 @@ class Transport:
 
     async def close(self) -> None:
         self._is_closed = True
+        await self._freezes.close()
         # A pool closes its connections without waking those who read from them.
         for response in list(self._responses):
             response.close()
@@ -312,10 +317,7 @@ class Transport:
         headers: Mapping[str, str],
     ) -> aiohttp.ClientResponse:
         self._check_open()
-        waits = _is_wait(path, query or {}, headers)
-        if waits not in self._pools:
-            connector = aiohttp.TCPConnector(limit=0 if waits else _CONNECTIONS_MAX)
-            self._pools[waits] = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+        pool = self._pool(_is_wait(path, query or {}, headers))
         headers = {"User-Agent": "ciro-python", **headers}
         if node.token:
             headers["Authorization"] = f"Bearer {node.token}"
@@ -326,7 +328,7 @@ class Transport:
         # The limit of silence begins only when the body is sent.
         size = len(body) if isinstance(body, bytes) else int(headers.get("Content-Length", 0))
         total = 2 * _SILENCE_SECS + size / _RATE_MIN if size else None
-        response = await self._pools[waits].request(
+        request = pool.request(
             method,
             node.url + path,
             params=query,
@@ -338,7 +340,10 @@ class Transport:
             allow_redirects=False,
             timeout=aiohttp.ClientTimeout(total=total, sock_connect=_CONNECT_SECS, sock_read=_SILENCE_SECS),
         )
+        response = await self._freezes.send(request, node, self._nodes)
         self._responses.add(response)
+        if response.status < 500:
+            self.served_at = time.monotonic()
         if self._is_closed:
             response.close()
         if (index := response.headers.get("X-Ciro-Applied-Index", "")).isdigit():
@@ -349,6 +354,21 @@ class Transport:
             self._warnings.add(warning)
             log.warning("%s", warning)
         return response
+
+    def _pool(self, waits: bool) -> aiohttp.ClientSession:
+        if waits not in self._pools:
+            connector = aiohttp.TCPConnector(limit=0 if waits else _CONNECTIONS_MAX)
+            self._pools[waits] = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
+        return self._pools[waits]
+
+    async def _probe(self, node: Node, path: str) -> int | None:
+        pool, limits = self._pool(waits=True), aiohttp.ClientTimeout(total=_SILENCE_SECS)
+        with contextlib.suppress(*BROKEN, VerificationError):
+            url = node.url + path
+            async with pool.get(url, ssl=node.tls, proxy=_proxy(), allow_redirects=False, timeout=limits) as response:
+                await response.read()
+                return response.status
+        return None
 
     def note_session(self, session: str, index: int) -> None:
         """Answers arrive in any order, so the session of the newest state is kept."""
