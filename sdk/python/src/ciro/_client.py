@@ -12,7 +12,7 @@ from typing_extensions import Self, Unpack
 
 from ._balance import Balance, read_balance
 from ._ends import Ends
-from ._errors import ApiError, CiroError, JobFailed, Unreachable
+from ._errors import ApiError, CiroError, JobFailed, is_outage
 from ._functions.calls import AsyncCalls, notice_for
 from ._functions.fetched import fetched_by_jobs, fetched_by_key
 from ._functions.function import AsyncFunction, P, R
@@ -180,7 +180,7 @@ def naming_the_job(key: str | None) -> Iterator[tuple[str, list[str]]]:
         try:
             yield key, accepted
         except BaseException as error:
-            may_exist = accepted or isinstance(error, Unreachable) or not isinstance(error, Exception)
+            may_exist = accepted or is_outage(error) or not isinstance(error, Exception)
             if may_exist and not isinstance(error, JobFailed):
                 job = f"client.job({accepted[0]!r})" if accepted else f"client.submit(…, key={key!r})"
                 name_submitted(error, accepted, key, f"the same call with key={key!r}", f"{job}.cancel()")

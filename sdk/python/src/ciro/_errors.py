@@ -41,6 +41,13 @@ class Unreachable(CiroError):
     """No node has answered for too long. A write may have been done; repeat it with the same `key`."""
 
 
+def is_outage(error: BaseException) -> bool:
+    """Whether the cluster serves no request now. The codes that are left out are about one worker."""
+    if isinstance(error, ApiError):
+        return error.status in (502, 503, 504) and error.code not in ("output_damaged", "output_unreachable")
+    return isinstance(error, Unreachable)
+
+
 class VerificationError(CiroError):
     """A digest, a signature, a node's certificate or the answer to a function call is wrong."""
 

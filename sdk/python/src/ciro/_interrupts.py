@@ -13,7 +13,7 @@ import dataclasses
 from collections.abc import AsyncGenerator, Callable, Iterator
 from typing import TypeVar
 
-from ._errors import Unreachable
+from ._errors import ApiError, Unreachable
 from ._transport import log
 
 T = TypeVar("T")
@@ -87,11 +87,18 @@ def waiting(notice_of: Callable[[], Notice | None] = lambda: None) -> Iterator[N
         with inside_a_wait():
             yield
     except BaseException as error:
-        if isinstance(error, KeyboardInterrupt | asyncio.CancelledError | Unreachable) and (notice := notice_of()):
+        if leaves_jobs(error) and (notice := notice_of()):
             _name(error, notice)
         if note := vars(error).pop(_UNSAID, None):
             log.warning("%s", note)
         raise
+
+
+def leaves_jobs(error: BaseException) -> bool:
+    """Whether this ends a wait without telling anything about its jobs, as an outage or an expired token does."""
+    if isinstance(error, ApiError):
+        return error.status >= 500 or error.status == 401
+    return isinstance(error, KeyboardInterrupt | asyncio.CancelledError | Unreachable)
 
 
 def _name(error: BaseException, notice: Notice) -> None:

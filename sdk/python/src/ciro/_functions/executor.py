@@ -7,7 +7,8 @@ Invariants
 
 * `submit` never waits for the network.
 * Calls travel together only if they have the same function and large values, and its earlier calls were short.
-* Every future ends. If the thread fails, all unfinished ones get `BrokenExecutor`, and their jobs are cancelled.
+* If the thread fails, all unfinished futures get `BrokenExecutor`, and their jobs are cancelled.
+* A future outlasts any outage. If it ends before its job, its error names the job.
 """
 
 import asyncio
@@ -15,6 +16,7 @@ import collections
 import concurrent.futures
 import concurrent.futures.thread
 import contextlib
+import copy
 import dataclasses
 import functools
 import itertools
@@ -22,6 +24,7 @@ import math
 import os
 import queue
 import threading
+import time
 import uuid
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -31,10 +34,11 @@ from typing import Any, NamedTuple, TypeVar
 from typing_extensions import ParamSpec, Self
 
 from .._blocking import Client
-from .._errors import CiroError
-from .._interrupts import Notice
+from .._errors import CiroError, Unreachable
+from .._interrupts import Notice, leaves_jobs
 from .._jobs import AsyncJobs
 from .._submission import patterns_of
+from .._transport import log
 from .calls import AsyncCalls, Group, code_to_fetch
 from .capture import refusals
 from .capture.large import Large
@@ -44,6 +48,7 @@ from .capture.snapshots import Snapshots
 from .futures import TellingFuture
 from .launcher import Pool, Work
 from .options import FunctionOptions, check, may_share_process
+from .outages import Outages
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,6 +59,8 @@ _JOB_SECS = 1
 _CALLS_MAX = 5000
 _FUNCTIONS_KEPT = 256
 _KEEP_WARM_SECS = 60
+# An abort waits this long for a cluster that serves no request.
+_ABORT_SECS = 15
 
 _executors: "weakref.WeakSet[Executor]" = weakref.WeakSet()
 
@@ -89,6 +96,8 @@ class _Job:
     kind: _Kind
     calls: list[_Call]
     is_aborted: bool = False
+    # A warning has said that it could not be cancelled.
+    is_left: bool = False
     key: str = dataclasses.field(default_factory=lambda: uuid.uuid4().hex)
     # It is empty until the cluster has accepted the job.
     id: str = ""
@@ -124,7 +133,8 @@ class Executor(concurrent.futures.Executor):
         self._thread: threading.Thread | None = None
         self._broken: concurrent.futures.BrokenExecutor | None = None
         self._is_shut_down, self._is_entered, self._holds = False, False, 0
-        self._pool, self._snapshots = Pool(), Snapshots(patterns_of(options.get("exclude", [])))
+        self._outages = Outages(client._twin._transport, lambda: self._notice_of(self._unfinished()))
+        self._pool, self._snapshots = Pool(self._outages), Snapshots(patterns_of(options.get("exclude", [])))
         _executors.add(self)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
@@ -218,15 +228,21 @@ class Executor(concurrent.futures.Executor):
 
     def _notice(self) -> Notice | None:
         """None if nothing continues: the end of `with` cancels the jobs after Ctrl-C."""
-        with self._lock:
-            jobs = list(self._running)
+        jobs = self._unfinished()
         if self._is_entered or not jobs:
             return None
+        here = "In this process, the futures get their results, and the executor's abort() also cancels waiting calls"
+        return dataclasses.replace(self._notice_of(jobs), more=here)
+
+    def _unfinished(self) -> list[_Job]:
+        with self._lock:
+            return list(self._running)
+
+    def _notice_of(self, jobs: list[_Job]) -> Notice:
         keys = f"for key in {[job.key for job in jobs]!r}]"
         fetch = f"[{code_to_fetch('key', self._options)} {keys}"
-        here = "In this process, the futures get their results, and the executor's abort() also cancels waiting calls"
         ids = [job.id for job in jobs if job.id]
-        return Notice(ids if len(ids) == len(jobs) else [], "", fetch, f"[client.jobs(key).cancel() {keys}", here)
+        return Notice(ids if len(ids) == len(jobs) else [], "", fetch, f"[client.jobs(key).cancel() {keys}")
 
     def _forget_time_of(self, function: Callable[..., Any]) -> None:
         """Its next calls travel alone again, until one has been short."""
@@ -334,21 +350,54 @@ class Executor(concurrent.futures.Executor):
             run.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, run)))
 
     async def _run(self, work: Work, job: _Job) -> Group:
-        """A submission is not interrupted, because its job could not be found again."""
+        """An abort interrupts a submission only in an outage, because its job must be cancelled."""
+        transport = self._client._twin._transport
+        steps = asyncio.create_task(self._submit_and_read(work, job))
+        try:
+            await _until_done_or_aborted(steps, job)
+            aborted_at = time.monotonic()
+            while not steps.done():
+                served_at = 0 if self._outages.is_ongoing else transport.served_at or 0
+                if time.monotonic() - max(aborted_at, served_at) > _ABORT_SECS:
+                    raise Unreachable("unreachable", "the cluster does not serve the request to cancel this call")
+                await asyncio.wait([steps], timeout=0.1)
+            return steps.result()
+        except CiroError as error:
+            if not job.id and not (leaves_jobs(error) and transport.served_at):
+                raise
+            self._warn_if_not_cancelled(job, error)
+            raise self._naming(job, error) from None
+        finally:
+            steps.cancel()
+
+    async def _submit_and_read(self, work: Work, job: _Job) -> Group:
         submitted, key, origin = await self._launcher.launch(work, job.key, is_new=True)
         jobs, count = AsyncJobs(submitted, work.name, False, key), len(job.calls)
         job.id = jobs[0].id
-        reading = asyncio.create_task(
-            AsyncCalls[Any](jobs, key, [{}] * count, [count], work.options, origin)._only_group()
-        )
+        calls = AsyncCalls[Any](jobs, key, [{}] * count, [count], work.options, origin)
+        reading = asyncio.create_task(self._outages.outlast(calls._only_group))
         try:
-            while not reading.done() and not job.is_aborted:
-                await asyncio.wait([reading], timeout=0.1)
+            await _until_done_or_aborted(reading, job)
             if not reading.done():
-                await jobs.cancel()
+                await self._outages.outlast(jobs.cancel)
             return await reading
         finally:
             reading.cancel()
+
+    def _warn_if_not_cancelled(self, job: _Job, error: CiroError) -> None:
+        """Nobody reads the futures of aborted calls, so one warning names all their jobs."""
+        if job.is_aborted and not job.is_left:
+            jobs = [job, *(it for it in self._unfinished() if it is not job and it.is_aborted and not it.is_left)]
+            for left in jobs:
+                left.is_left = True
+            log.warning("calls may not be cancelled: %s.\n%s", error.detail, self._notice_of(jobs))
+
+    def _naming(self, job: _Job, error: CiroError) -> CiroError:
+        """Returns a copy, because one error may end the waits of all jobs."""
+        named, notice = copy.copy(error), self._notice_of([job])
+        named.hint = f"{error.hint}\n{notice}".strip()
+        vars(named).update(accepted=notice.ids, key=job.key, __notes__=[])
+        return named.with_traceback(error.__traceback__)
 
     def _finish(self, job: _Job, run: Future[Group]) -> None:
         error, count = run.exception(), len(job.calls)
@@ -363,6 +412,11 @@ class Executor(concurrent.futures.Executor):
         with self._lock:
             self._running.remove(job)
             self._changed.notify_all()
+
+
+async def _until_done_or_aborted(task: "asyncio.Task[Group]", job: _Job) -> None:
+    while not task.done() and not job.is_aborted:
+        await asyncio.wait([task], timeout=0.1)
 
 
 def _fail(future: Future[Any], error: BaseException) -> None:

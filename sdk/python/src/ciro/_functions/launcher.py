@@ -9,6 +9,7 @@ import hashlib
 import json
 import time
 import uuid
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -32,6 +33,7 @@ from .job_options import COMMAND, IMAGE, context_now, job_options_of, platform_o
 from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
 from .options import FunctionOptions, is_checked, price_within, saves
+from .outages import Outages
 from .packages import bundle, choice, gpus
 from .repeats import Mark
 from .results import written
@@ -50,6 +52,7 @@ _KEEP_WARM_LEVEL = 6
 class Pool:
     """What the jobs of one executor have in common."""
 
+    outages: Outages
     id: str = dataclasses.field(default_factory=lambda: uuid.uuid4().hex)
     # The modules of all its calls so far. Their installed packages are sent, unless others are named.
     modules: set[str] = dataclasses.field(default_factory=set)
@@ -119,7 +122,7 @@ class Launcher:
         for text in work.captured.warnings:
             self._warned.once(text, text)
         own: OwnModules = work.own if work.own else await asyncio.to_thread(own_modules_of, work.captured, options)
-        jobs = await self._submit_with_advice(work, own, key, before) if work.groups else []
+        jobs = await _patiently(work, lambda: self._submit_with_advice(work, own, key, before)) if work.groups else []
         return Launched(jobs, key, self._origin_of(work, own))
 
     async def find(self, work: Work, key: str) -> Launched:
@@ -203,7 +206,8 @@ class Launcher:
             await self._limit_price(fields, work, key)
         if work.mark:
             fields["shared"].append({"name": work.mark.name(), **await self._known.upload(work.mark.content())})
-        return await self._submit_calls(work, settings, fields, key)
+        # The cluster may have accepted a job whose answer was lost, so a repetition must have the very same fields.
+        return await _patiently(work, lambda: self._submit_calls(work, settings, fields, key))
 
     async def _submit_calls(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> list[AsyncJob]:
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
@@ -338,6 +342,10 @@ class Launcher:
             fields["shared"].append(
                 {"name": ".ciro-map", **await self._uploads.upload(hashlib.sha256(key.encode()).digest())}
             )
+
+
+async def _patiently(work: Work, submit: Callable[[], Awaitable[list[AsyncJob]]]) -> list[AsyncJob]:
+    return await (work.pool.outages.outlast(submit) if work.pool else submit())
 
 
 def own_modules_of(captured: Captured, options: FunctionOptions) -> OwnModules:
