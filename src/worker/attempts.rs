@@ -2,6 +2,7 @@
 
 pub(crate) mod attempt;
 pub(crate) mod failure_pause;
+pub(crate) mod outage_time;
 pub(crate) mod own_faults;
 pub(crate) mod running_attempts;
 pub(crate) mod slots;

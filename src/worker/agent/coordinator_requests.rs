@@ -174,6 +174,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         shared: wire::shared_from_proto(assignment.shared)?,
         shared_uris: assignment.shared_uris.into_iter().map(|it| (it.name, it.value)).collect(),
         save_every: Some(Duration::from_secs(assignment.save_every_secs.into())).filter(|every| !every.is_zero()),
+        outage_time: Default::default(),
         requested_save: (assignment.save_every_secs > 0).then(Default::default),
         checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         save_grace: Duration::from_secs(assignment.save_grace_secs.into()),

@@ -19,6 +19,7 @@ use tracing::{debug, info, warn};
 
 use super::running_attempts::{Cause, Key};
 use super::slots::{Claim, Slot, Slots, Turn};
+use crate::cluster::coordinator_client::CoordinatorClient;
 use crate::cluster::outbox::Outbox;
 use crate::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, InputSource, OutputPolicy};
 use crate::files::checkpoints::Checkpoints;
@@ -51,6 +52,7 @@ pub(crate) struct AttemptRunner {
     pub output_policy: OutputPolicy,
     pub logs: JobLogs,
     pub outbox: Outbox,
+    pub coordinators: CoordinatorClient,
     pub identity: Identity,
     pub done: mpsc::Sender<Done>,
     /// Cancelled when the worker is told to stop.
@@ -65,7 +67,7 @@ pub(crate) struct Done {
     /// The run time of a completed attempt.
     pub took: Option<Duration>,
     pub failure: Option<Failure>,
-    /// The time for which the attempt had a slot.
+    /// The time for which the attempt had a slot, without its [outage time](super::outage_time).
     pub worked: Duration,
     /// Whether the job pays for that time. `None` if the attempt ended because of this worker.
     pub is_billed: Option<bool>,
@@ -115,10 +117,15 @@ impl AttemptRunner {
             (work.extras.is_metered, work.extras.model.as_ref().map(|request| request.name.clone()));
         let is_result = self.executor.takes_result_from_stdout(&work);
         let has_calls = work.extras.shared.iter().any(|item| item.name == FUNCTION_FILE);
-        let ended = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
+        let outage_time = Arc::clone(&work.extras.outage_time);
+        let ended = tokio::select! {
+            biased;
+            ended = self.logs.record(key, &log, is_result, self.execute(work, stop)) => ended,
+            never = outage_time.count(|| self.coordinators.is_cut_off()) => match never {},
+        };
         let ended = self.output_policy.store_output(ended).await;
         let ended = self.unless_stopped(ended).await;
-        let took = started.elapsed();
+        let took = outage_time.subtract_from(started.elapsed());
         let done = Done {
             key,
             kind,
@@ -178,7 +185,9 @@ impl AttemptRunner {
     /// Fetches the files of the job, then runs it.
     async fn execute(&self, mut work: Attempt, mut stop: oneshot::Receiver<Cause>) -> AttemptResult {
         let began = clock::instant();
-        match unless_ended(self.prepare_within_room(&mut work), &mut stop).await {
+        let prepared = unless_ended(self.prepare_within_room(&mut work), &mut stop).await;
+        work.extras.outage_time.set_program_running(true);
+        match prepared {
             Ok(()) if work.extras.save_every.is_some() => Box::pin(self.run_and_save(&work, stop, began)).await,
             Ok(()) => self.executor.run(&work, stop).await,
             Err(ended) => ended,

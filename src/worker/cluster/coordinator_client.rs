@@ -100,6 +100,10 @@ impl CoordinatorClient {
         }
     }
 
+    pub fn is_cut_off(&self) -> bool {
+        self.coordinators.is_cut_off(|peer| self.mesh.is_connected(peer))
+    }
+
     pub fn next(&self) -> Option<PeerId> {
         self.coordinators.choose(clock::instant(), |peer| self.mesh.is_connected(peer))
     }
@@ -128,7 +132,9 @@ impl CoordinatorClient {
         items: usize,
         limit: Duration,
     ) -> Result<WorkerReply, NoAnswer> {
-        let answer = match self.mesh.request(peer, Lane::Worker, request, limit).await {
+        let answer = self.mesh.request(peer, Lane::Worker, request, limit).await;
+        self.coordinators.note_request(peer, matches!(answer, Ok(_) | Err(MeshError::Refused { .. })));
+        let answer = match answer {
             Ok(answer) => answer,
             Err(MeshError::Refused { reason, .. }) if reason == mesh::BUSY => {
                 return Err(NoAnswer::Undecided(peer, reason));

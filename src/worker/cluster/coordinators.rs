@@ -51,6 +51,8 @@ struct Inner {
     /// The addresses of the last announcement. Announcements repeat them, so they are parsed only if they differ.
     heard: Vec<String>,
     avoid: BTreeMap<PeerId, Instant>,
+    /// Those that the last request has not reached. A dead connection can look alive for minutes.
+    unreached: BTreeSet<PeerId>,
     turn: usize,
     /// As of the last answer of a coordinator.
     is_crowd: bool,
@@ -192,6 +194,18 @@ impl Coordinators {
         let mut inner = self.lock();
         inner.avoid.insert(peer, now + AVOID_FOR);
         inner.turn = inner.turn.wrapping_add(1);
+    }
+
+    pub fn note_request(&self, peer: PeerId, is_reached: bool) {
+        let mut inner = self.lock();
+        inner.unreached.retain(|other| *other != peer);
+        inner.unreached.extend((!is_reached).then_some(peer));
+    }
+
+    /// Whether no coordinator is both connected and reached by requests.
+    pub fn is_cut_off(&self, is_connected: impl Fn(PeerId) -> bool) -> bool {
+        let inner = self.lock();
+        !inner.all().into_iter().any(|peer| is_connected(peer) && !inner.unreached.contains(&peer))
     }
 
     /// Whether `peer` has answered lately, or was not asked.

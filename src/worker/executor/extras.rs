@@ -22,6 +22,7 @@ use ciro_domain::project_run;
 use super::shared_tree::SharedTree;
 use super::workspace::{AttemptDir, allow_running};
 use super::{Attempt, Failure};
+use crate::attempts::outage_time::OutageTime;
 use crate::files::job_logs::Stream;
 use crate::machine::resource_pool::Grant;
 use crate::machine::share::Share;
@@ -64,6 +65,7 @@ pub struct Extras {
     pub save_every: Option<std::time::Duration>,
     /// Set for a job with checkpoints.
     pub requested_save: Option<Arc<super::RequestedSave>>,
+    pub outage_time: Arc<OutageTime>,
     pub checkpoints_to: Option<super::Destination>,
     /// The time that the job asks for between SIGTERM and SIGKILL.
     pub save_grace: std::time::Duration,

@@ -157,6 +157,7 @@ impl<'a> Saver<'a> {
         };
         requested.inspect(|requested| requested.set_running(false));
         entrance.inspect(|entrance| entrance.close());
+        self.work.extras.outage_time.set_program_running(false);
         end
     }
 
@@ -363,6 +364,7 @@ impl<'a> Saver<'a> {
         let archive = Arc::new(self.pack(listing).await?);
         self.may_have_checkpoint = true;
         let used = self.work.extras.checkpoints_to.as_ref().map_or(Duration::ZERO, |to| to.began.elapsed());
+        let used = self.work.extras.outage_time.subtract_from(used);
         let (done, copy) = oneshot::channel();
         self.copy = Some(copy);
         self.send(Saved::Checkpoint(Checkpoint { archive, used, left_out, occasion, done })).await;

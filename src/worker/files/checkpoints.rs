@@ -25,6 +25,7 @@ use ciro_domain::files::{FileRef, PARTS_MAX};
 use ciro_mesh::Lane;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use crate::cluster::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
 use crate::executor::{Attempt, Checkpoint, Destination, Occasion, Outcome, Saved};
@@ -116,6 +117,8 @@ pub(crate) struct Checkpoints {
     coordinators: CoordinatorClient,
     /// The owner's limit for the time that a job gets to save after SIGTERM.
     grace_max: Duration,
+    /// Cancelled when the worker is told to stop.
+    stop: CancellationToken,
     /// Each attempt that may still save has a clone.
     attempts: Arc<()>,
     pub unsaved: Mutex<Unsaved>,
@@ -148,8 +151,8 @@ fn has_save_to_spare(saves: u32, run_time: Duration, every: Duration) -> bool {
 }
 
 impl Checkpoints {
-    pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration) -> Self {
-        Self { store, coordinators, grace_max, attempts: Arc::default(), unsaved: Mutex::default() }
+    pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration, stop: CancellationToken) -> Self {
+        Self { store, coordinators, grace_max, stop, attempts: Arc::default(), unsaved: Mutex::default() }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -285,11 +288,13 @@ impl Checkpoints {
         }
     }
 
-    /// Stays with one coordinator while that copies. The coordinator limits the time without progress.
+    /// Stays with one coordinator while that copies. The coordinator limits the time without progress. An outage
+    /// uses no tries unless the worker stops, since this save may be the only copy of finished work.
     async fn ask(&self, save: SaveCheckpoint, failures_max: u32) -> Result<(), String> {
         let request = wire::encode(&FileRequest { body: Some(file_request::Body::Save(save)) });
         let mut why = "no coordinator has answered".to_owned();
-        for _ in 0..failures_max {
+        let mut failures = 0;
+        while failures < failures_max {
             if let Some(node) = self.coordinators.next() {
                 let ask = || self.coordinators.mesh.request(node, Lane::Files, request.clone(), ANSWER_LIMIT);
                 while let Some(FileReply { code, detail, .. }) = ask().await.ok().and_then(wire::decode) {
@@ -305,6 +310,7 @@ impl Checkpoints {
                 }
                 self.coordinators.coordinators.avoid(node, clock::instant());
             }
+            failures += u32::from(!self.coordinators.is_cut_off() || self.stop.is_cancelled());
             tokio::time::sleep(PAUSE).await;
         }
         Err(why)

@@ -3,7 +3,7 @@
 //! A job can name only files whose bytes its client has delivered, or its jobs have written. So the cache serves them by digest alone, and a file
 //! is downloaded once for any number of jobs, or copied from this worker's outputs. Secrets stay in memory.
 //!
-//! A download is limited by its progress, and does not count towards the job's timeout.
+//! A download is limited by its progress, outlasts an outage, and does not count towards the job's timeout.
 
 mod choice;
 
@@ -205,6 +205,8 @@ impl StoredFiles {
                 self.connected().into_iter().partition(|it| lacking.contains(&it.id));
             if able.is_empty() && !without.is_empty() {
                 return Err(not_found(format!("the coordinators do not have file {} for this job", file.sha256)));
+            } else if self.coordinators.is_cut_off() {
+                progressed = clock::instant();
             } else if progressed.elapsed() > STALL_MAX {
                 return Err(unreachable(format!("the coordinators sent {offset} of {} bytes of a file", file.size)));
             }
