@@ -2,6 +2,7 @@
 //!
 //! A break of the network must not cost more work than it saves time. So the grace grows with the age of the run, and
 //! a young run has none. The leader keeps to it when it offers jobs and ends leases. The log does not depend on it.
+//! A run that no other worker could take over [waits longer](crate::outage_wait).
 
 use super::extension::find_extension;
 use super::ids::WorkerId;

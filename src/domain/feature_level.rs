@@ -108,6 +108,8 @@ pub enum Rule {
     AnyVariable,
     /// A checkpoint of any size may have [parts](super::files), and a final one counts although its job was cancelled.
     SmallCheckpointParts,
+    /// The time in which a run was disconnected does not make its result late, and an expired lease is told in words.
+    OutageIsNotLate,
     /// A [binding](super::ledger::Binding) without a `max_price` keeps the one that its client has.
     BindingKeepsPrice,
 }
@@ -123,6 +125,7 @@ impl Rule {
             Self::LargerContext => OFFERS,
             Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => PEOPLE,
             Self::RemovedStayOut => PEOPLE,
+            Self::OutageIsNotLate => RUNS,
             Self::RefusalsWithoutZeros | Self::BindingKeepsPrice => RUNS,
             Self::AnyVariable | Self::SmallCheckpointParts => RUNS,
         }

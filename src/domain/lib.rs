@@ -59,6 +59,7 @@ pub mod matching;
 pub mod membership;
 pub mod metering;
 pub mod models;
+pub mod outage_wait;
 pub mod phase;
 pub mod plural;
 pub mod price_limit;

@@ -16,6 +16,7 @@ use ciro_blobs::blob_store::{self, BLOCK};
 use ciro_domain::command::{Complete, Fail};
 use ciro_domain::feature_level::Rule;
 use ciro_domain::files::{FileCommand, FileError, FileKey, FileRef, Kind};
+use ciro_domain::outage_wait::OutageWaits;
 use ciro_domain::{Command, JobId, Rejection, State, WorkerId};
 use ciro_mesh::{fetch, transfer_time};
 use futures::StreamExt as _;
@@ -35,7 +36,7 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long a worker may send nothing, and by how much it may be slower than the slowest link. The grace of its run
-/// extends both.
+/// and an outage extend both.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
 /// How long outputs wait for another leader when this one cannot store them, and for the end of any other failure.
@@ -272,9 +273,9 @@ impl Files {
     fn is_in_grace(&self, result: &Complete) -> bool {
         let now = self.0.client.log_now();
         self.0.client.read(|state| {
-            state
-                .job(result.job)
-                .is_some_and(|job| job.run(result.attempt).is_some_and(|run| job.is_in_grace(run, now)))
+            let Some(job) = state.job(result.job) else { return false };
+            let Some(run) = job.run(result.attempt) else { return false };
+            job.is_in_grace(run, now) || OutageWaits::default().of(state, job, run, now).is_some()
         })
     }
 }

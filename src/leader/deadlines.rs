@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ciro_consensus as consensus;
-use ciro_domain::{Command, JobId};
+use ciro_domain::outage_wait::OutageWaits;
+use ciro_domain::{Command, State, Timestamp};
 
 use super::{Options, PeriodicDuty, TermContext};
 
@@ -21,14 +22,14 @@ impl PeriodicDuty for Deadlines {
 
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
         let now = term.context.client.log_now();
-        let commands = term
-            .context
-            .client
-            .read(|state| state.overdue(now).chain(state.stalled(now)).take(BATCH).map(pass).collect::<Vec<_>>());
+        let commands = term.context.client.read(|state| due(state, now));
         term.record(Self::NAME, commands).await.map(drop)
     }
 }
 
-fn pass(job: JobId) -> Command {
-    Command::PassDeadline { job }
+/// A vote has not stalled while one of its runs waits for the end of an outage.
+pub(super) fn due(state: &State, now: Timestamp) -> Vec<Command> {
+    let waits = OutageWaits::default();
+    let stalled = state.stalled(now).filter(|id| !state.job(*id).is_some_and(|job| waits.any(state, job, now)));
+    state.overdue(now).chain(stalled).take(BATCH).map(|job| Command::PassDeadline { job }).collect()
 }

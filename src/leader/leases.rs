@@ -10,16 +10,17 @@
 //!
 //! * The worker went offline (`failure_detector`), and another worker took over the job.
 //! * The lease expired, and the worker does not report the attempt. If it is offline, its grace must be
-//!   over too ([`ciro_domain::disconnect_grace`]).
+//!   over too ([`ciro_domain::disconnect_grace`]), and any wait for the end of an outage ([`ciro_domain::outage_wait`]).
 //! * The worker is online, but its heartbeats omit an attempt that the log has as running.
 //! * The worker still reports an attempt that it should have ended at its timeout: such a lease is
 //!   not renewed. The time is also measured within this term, so that a jump of the log's clock
-//!   ends no run.
+//!   ends no run. It is measured again after an outage, since the worker may still have to deliver the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ciro_base::soft_state::heartbeats::REST_TOLERATED;
 use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
@@ -27,6 +28,8 @@ use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
 use ciro_domain::command::Fail;
 use ciro_domain::job::Award;
+use ciro_domain::outage_wait::OutageWaits;
+use ciro_domain::phase::RunPhase;
 use ciro_domain::run::Run;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::info;
@@ -48,6 +51,9 @@ const LASTING_MS: u64 = 2_000;
 /// The size that is assumed for a job's next checkpoint, unless its last one was larger.
 const CHECKPOINT_BYTES_MIN: u64 = 32 << 20;
 
+/// Workers that are cut off together are all offline this long after the first, also those that rest.
+const OUTAGE_NOTICED: Duration = REST_TOLERATED.saturating_add(Duration::from_secs(5));
+
 /// How long a step waits for answers to renewals.
 const ANSWERS_WAIT: Duration = Duration::from_millis(100);
 
@@ -63,8 +69,10 @@ pub(super) struct Leases {
     sending: PendingRequests<Vec<Key>>,
     /// Time of this term's first step.
     since: Option<Instant>,
-    /// When this term first saw each run.
+    /// When this term first saw each run, or last saw it wait for the end of an outage.
     seen: BTreeMap<Key, Instant>,
+    /// The runs that waited for the end of an outage at the last read.
+    in_outage: BTreeSet<Key>,
 }
 
 pub(super) type Key = (JobId, u32);
@@ -101,10 +109,11 @@ impl PeriodicDuty for Leases {
     }
 
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
-        let held = term.context.client.read(held);
+        let at = term.context.client.log_now();
+        let held = term.context.client.read(|state| self.read(state, at));
         let (instant, options) = (clock::instant(), &term.context.options);
         let reports = reports(&held, &term.context.heartbeats, instant, options.offline_after);
-        let input = LeaseInput { at: term.context.client.log_now(), instant, lease: options.lease };
+        let input = LeaseInput { at, instant, lease: options.lease };
         let commands = self.judge(&held, &reports, input);
         metrics::leases("renewed", commands.iter().filter(|c| matches!(c, Command::Renew { .. })).count());
         let recorded = term.record(Self::NAME, commands).await;
@@ -123,7 +132,7 @@ fn has_started(job: &Job, attempt: u32) -> bool {
     job.run(attempt).is_some_and(|run| run.award.started_at.is_some())
 }
 
-pub(super) fn held(state: &State) -> Vec<(Arc<Job>, u32)> {
+fn held(state: &State) -> Vec<(Arc<Job>, u32)> {
     // A run whose output is being copied has ended on its worker. The copy has limits of its own.
     let running = state.held_runs().filter(|(job, run)| state.files().produced_by(job.id, run.attempt).is_none());
     running.map(|(job, run)| (Arc::clone(job), run.attempt)).collect()
@@ -145,6 +154,16 @@ pub(super) fn reports(
 }
 
 impl Leases {
+    /// The held runs. Notes which of them wait for the end of an outage.
+    pub(super) fn read(&mut self, state: &State, at: Timestamp) -> Vec<(Arc<Job>, u32)> {
+        let (held, waits) = (held(state), OutageWaits::default());
+        let is_waiting = |(job, attempt): &&(Arc<Job>, u32)| {
+            job.run(*attempt).and_then(|run| waits.of(state, job, run, at)).is_some()
+        };
+        self.in_outage = held.iter().filter(is_waiting).map(key).collect();
+        held
+    }
+
     /// The commands that the held runs need.
     pub(super) fn judge(
         &mut self,
@@ -156,7 +175,7 @@ impl Leases {
         let keys: BTreeSet<Key> = held.iter().map(key).collect();
         self.omitted.retain(|key, _| keys.contains(key));
         self.unsent.retain(|key| keys.contains(key));
-        self.seen.retain(|key, _| keys.contains(key));
+        self.seen.retain(|key, _| keys.contains(key) && !self.in_outage.contains(key));
         for key in &keys {
             self.seen.entry(*key).or_insert(input.instant);
         }
@@ -193,7 +212,7 @@ impl Leases {
         let (key, award) = ((job.id, run.attempt), &run.award);
         let lapsed = award.lease_until <= now && !self.is_new(award, input);
         let Some(report) = report else {
-            return if lapsed && !job.is_in_grace(run, now) { Need::Expire } else { Need::Nothing };
+            return if lapsed && !self.is_awaited(job, run, input) { Need::Expire } else { Need::Nothing };
         };
         if report.running.contains(&key) {
             self.omitted.remove(&key);
@@ -206,7 +225,7 @@ impl Leases {
                 Need::Nothing
             };
         }
-        if lapsed {
+        if lapsed && !self.is_awaited(job, run, input) {
             return Need::Expire;
         }
         // An assignment is sent only while its lease lasts.
@@ -214,6 +233,18 @@ impl Leases {
             return Need::Renew;
         }
         if self.was_lost(key, award, report) { Need::FailLost } else { Need::Nothing }
+    }
+
+    /// Whether a run outlasts its lease although no heartbeat names it.
+    fn is_awaited(&self, job: &Job, run: &Run, input: LeaseInput) -> bool {
+        let key = (job.id, run.attempt);
+        if !job.waits_out_outages() || run.award.started_at.is_none() {
+            return job.is_in_grace(run, input.at);
+        }
+        // The worker has just returned, or is about to be offline. Its next heartbeats or its silence decide.
+        let RunPhase::Disconnected(since) = run.phase() else { return !self.overran(key, job, &run.award, input) };
+        let may_be_outage = input.at.since(since) < millis(OUTAGE_NOTICED);
+        may_be_outage || self.in_outage.contains(&key) || job.is_in_grace(run, input.at)
     }
 
     /// Whether this term is younger than a lease. All coordinators may have been down for longer than leases last: then
@@ -328,6 +359,7 @@ pub(super) fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::worker::Liveness;
     use ciro_domain::{PeerId, Price, fixtures};
 
     use super::*;
@@ -357,6 +389,27 @@ mod tests {
         let renewed = [Command::Renew { job: JOB, attempt: 1, lease_ms: millis(LEASE) }];
         assert_eq!(judge(20, 86_400), renewed, "a day has passed in 20 s");
         assert_eq!(judge(70, 86_450), [Command::Expire { job: JOB, attempt: 1 }]);
+    }
+
+    #[test]
+    fn a_worker_that_returns_after_the_timeout_has_time_to_deliver_its_result() {
+        let set = |liveness| Command::SetLiveness { worker: WORKER, liveness };
+        let started = Command::Started { job: JOB, attempt: 1, worker: WORKER };
+        let offline = state(LEASE, vec![started.clone(), set(Liveness::Offline)]);
+        let back = state(LEASE, vec![started, set(Liveness::Offline), set(Liveness::Online)]);
+        let (start, mut leases) = (clock::instant(), Leases::default());
+        let mut judge = |state: &State, secs: u64, is_reported: bool| {
+            let (at, instant) = (Timestamp(secs * 1_000), start + Duration::from_secs(secs));
+            let report = is_reported.then(|| (WORKER, ReportedRuns { at, seq: 1, running: [(JOB, 1)].into() }));
+            let held = leases.read(state, at);
+            leases.judge(&held, &report.into_iter().collect(), LeaseInput { at, instant, lease: LEASE })
+        };
+        assert!(judge(&offline, 0, false).is_empty() && judge(&offline, 1_200, false).is_empty());
+        assert!(judge(&back, 1_201, false).is_empty(), "it registers before its first heartbeat");
+        assert_eq!(judge(&back, 1_202, true), [Command::Renew { job: JOB, attempt: 1, lease_ms: millis(LEASE) }]);
+        let expired = [Command::Expire { job: JOB, attempt: 1 }];
+        assert_eq!(judge(&back, 1_300, true), expired, "it has not delivered");
+        assert_eq!(judge(&offline, 90_000, false), expired, "a day has passed");
     }
 
     #[test]

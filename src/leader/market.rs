@@ -303,6 +303,7 @@ impl Market {
                 connected,
                 is_far,
                 has_ended,
+                outage_waits: Default::default(),
             };
             // A read blocks `apply`, so a long scan uses a frozen view, which costs memory.
             if planner.backoffs.are_many() {

@@ -12,7 +12,8 @@
 //! others have waiting slots. Seeds from a million on have trusted workers, [`cheats`], and checked and metered jobs
 //! ([`bills`]), [`combined`] with checkpoints, streams, parents, [`prepaid`] balances and every code of failure; [`batch`] measures what those
 //! cheats gain, and [`outsiders`] what broken, slow and expensive workers cost a client. One in 25 of these seeds has about
-//! 55 workers, so that rounds ask a shortlist. [`lab`] has days of a lab with GPUs, limits and preemptions.
+//! 55 workers, so that rounds ask a shortlist. [`lab`] has days of a lab with GPUs, limits and preemptions,
+//! and [`outage`] workers that are silent for a long time.
 //!
 //! Modelled: the log ([`log`], with the contract of `consensus::Handle`), the order of steps within the other duties
 //! ([`duties`]), the mesh, execution and outbox of workers ([`workers`]), Kafka ([`broker`]) and its consumer, the
@@ -43,6 +44,7 @@ mod invariants;
 mod lab;
 mod log;
 mod node;
+mod outage;
 mod outsiders;
 mod prepaid;
 mod rounds;

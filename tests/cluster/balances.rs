@@ -13,7 +13,7 @@ impl Cluster {
     }
 
     /// Available, reserved and spent, as the client sees them.
-    fn amounts(&self) -> [u64; 3] {
+    pub fn amounts(&self) -> [u64; 3] {
         let balance: Value =
             serde_json::from_str(&self.cli(self.running()[0], &["--json", "balance", "show"])).unwrap();
         ["available", "reserved", "spent"].map(|field| balance[field].as_str().unwrap().parse().unwrap())

@@ -60,6 +60,7 @@ mod minority;
 mod node_kills;
 mod normal_operation;
 mod operations;
+mod outage;
 mod outputs;
 mod owners;
 mod parents;

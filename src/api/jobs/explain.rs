@@ -211,6 +211,8 @@ struct JobView {
     /// See [`limit::sentence`].
     limit_wait: Option<String>,
     low_balance: Option<String>,
+    /// See [`reasons::outage`].
+    outage: Option<String>,
     /// See [`coverage::of_bid`].
     coverage: &'static str,
     check: Option<CheckBody>,
@@ -233,7 +235,8 @@ impl JobView {
         let on_market =
             matches!(phase, Phase::Open | Phase::AwaitsVotes | Phase::Disconnected) && job.next_attempt_at <= now;
         let limit_wait = (on_market && job.needs_run()).then(|| limit::sentence(state, &job)).flatten();
-        let is_offered = on_market && limit_wait.is_none();
+        let outage = reasons::outage(state, &job, now);
+        let is_offered = on_market && job.needs_run() && limit_wait.is_none() && outage.is_none();
         let needs_workers = pending || job.needs_run();
         Some(Self {
             workers: if needs_workers { state.workers().map(known).collect() } else { vec![] },
@@ -247,6 +250,7 @@ impl JobView {
             occupancy: if needs_workers { Occupancy::of(state, &job, is_offered, now) } else { Occupancy::default() },
             limit_wait,
             low_balance: low_balance(state, &job),
+            outage,
             coverage: if on_market && job.spec.max_price.is_some() { coverage::of_bid(state, &job) } else { "" },
             check: CheckBody::of(state, &job),
             awaited_check: checks::awaited(state, &job),
@@ -299,7 +303,8 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         awaited_jobs: glance.awaited.iter().flat_map(|awaited| awaited.listed.clone()).collect(),
         queue_position: place.map(|place| place.ahead),
         queue_position_exact: place.is_some_and(|place| place.exact),
-        queue_length: glance.open,
+        // The state counts a job whose delay is over only from its next entry on.
+        queue_length: glance.open.max(place.map_or(0, |place| place.ahead + 1)),
         next_attempt_at: pending.then(|| json_format::time(job.next_attempt_at.max(job.submitted_at))),
         workers_omitted: if wanting { glance.workers.len().saturating_sub(told.len()) } else { 0 },
         workers: told,
@@ -344,7 +349,8 @@ fn lacks_worker(phase: Phase) -> bool {
 fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRound>) -> Option<(&'static str, String)> {
     let (job, now) = (&glance.job, glance.now);
     let (price_wait, about_price) = heard.and_then(|round| bids::price_wait(job, round, now)).unzip();
-    let reason = Reason::of(job, now, price_wait, glance.low_balance.is_some(), glance.limit_wait.is_some())?;
+    let (is_short, is_limited) = (glance.low_balance.is_some(), glance.limit_wait.is_some());
+    let reason = Reason::of(job, now, price_wait, is_short, is_limited, glance.outage.is_some())?;
     let (offer, about_offer) = reasons::offer(job, crowd, glance.lacks_room);
     let detail = match reason {
         Reason::AwaitsJobs => glance.awaited.as_ref()?.detail.clone(),
@@ -354,7 +360,7 @@ fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRoun
         Reason::BalanceLow => glance.low_balance.clone()?,
         Reason::Price(PriceWait::TooLow) => about_price? + glance.coverage,
         Reason::Price(PriceWait::ForCheaperWorker) => about_price?,
-        Reason::WorkerSilent => reasons::silent_worker(job, now)?,
+        Reason::WorkerSilent => glance.outage.clone().or_else(|| reasons::silent_worker(job, now))?,
         Reason::WaitingForRetry => {
             let at = json_format::time(job.next_attempt_at);
             format!("attempt {} failed; the job is offered to workers again at {at}", job.attempt)

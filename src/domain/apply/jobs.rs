@@ -312,10 +312,11 @@ impl Applier<'_> {
         if until > self.state.now {
             return Err(Rejection::LeaseHolds { job: id });
         }
-        let error = JobError {
-            code: "lease_expired".to_owned(),
-            detail: format!("worker {worker} was not heard of until {}", until.0),
+        let detail = match self.state.follows(Rule::OutageIsNotLate) {
+            true => format!("worker {worker} has neither renewed its lease nor delivered a result"),
+            false => format!("worker {worker} was not heard of until {}", until.0),
         };
+        let error = JobError { code: "lease_expired".to_owned(), detail };
         self.end_attempt(id, attempt, worker, End::Lost { error, cause: Cause::LeaseExpired })
     }
 
@@ -339,8 +340,10 @@ impl Applier<'_> {
         if is_copied { self.produce(complete) } else { self.accept_result(complete) }
     }
 
-    /// The time at which a run would have ended without the transfers of its files, on the slowest link.
-    pub(super) fn without_transfers(&self, job: &Job, output_size: u64, end: Timestamp) -> Timestamp {
+    /// The time at which a run would have ended without outages, and without the transfers of its files on the slowest link.
+    pub(super) fn without_delays(&self, job: &Job, run: &Run, output_size: u64, end: Timestamp) -> Timestamp {
+        let is_excused = self.state.follows(Rule::OutageIsNotLate);
+        let end = Timestamp(end.0.saturating_sub(if is_excused { job.disconnected_ms(run.attempt, end) } else { 0 }));
         let transfers_ms = job.spec.download_ms().saturating_add(output_size / RATE_MIN);
         if self.state.level >= EXTENSIONS { Timestamp(end.0.saturating_sub(transfers_ms)) } else { end }
     }
@@ -348,7 +351,7 @@ impl Applier<'_> {
     pub(super) fn accept_result(&mut self, complete: &Complete) -> Reply {
         let id = complete.job;
         let (job, run) = self.current_run(id, complete.attempt, Some(complete.worker))?;
-        let ended_at = self.without_transfers(job, complete.kept_size, self.state.now);
+        let ended_at = self.without_delays(job, run, complete.kept_size, self.state.now);
         let (compared, late) = (job.spec.redundancy > 1, is_late(&run.award, ended_at));
         let outcome = Outcome {
             attempt: complete.attempt,

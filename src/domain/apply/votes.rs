@@ -128,7 +128,7 @@ impl Applier<'_> {
     pub(super) fn fact_of_accepted(&self, id: JobId, run: &Run) -> Fact {
         let copied = run.output().filter(|vote| vote.kept).map_or(0, |vote| vote.output_size);
         let voted_at = run.voted_at().unwrap_or_default();
-        let voted_at = self.job(id).map_or(voted_at, |job| self.without_transfers(job, copied, voted_at));
+        let voted_at = self.job(id).map_or(voted_at, |job| self.without_delays(job, run, copied, voted_at));
         if is_late(&run.award, voted_at) { Fact::Late } else { Fact::Completed }
     }
 

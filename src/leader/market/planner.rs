@@ -14,6 +14,7 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::auction::{Bid, Win};
 use ciro_domain::feature_level::Rule;
 use ciro_domain::matching::class;
+use ciro_domain::outage_wait::OutageWaits;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
 use super::attendance::Attendance;
@@ -60,6 +61,7 @@ pub(crate) struct PlannerInput<'a> {
     pub is_far: &'a dyn Fn(WorkerId) -> bool,
     /// Whether the process of an offline worker is known to have ended.
     pub has_ended: &'a dyn Fn(WorkerId) -> bool,
+    pub outage_waits: OutageWaits,
 }
 
 impl PlannerInput<'_> {
@@ -67,6 +69,7 @@ impl PlannerInput<'_> {
     fn is_taken(&self, state: &State, job: &Job) -> bool {
         self.pending_awards.holds(state, job.id)
             || job.waits_for_worker(self.at, self.has_ended)
+            || (job.runs.len() >= job.runs_max() && self.outage_waits.any(state, job, self.at))
             || state.awaits_money(job, self.at)
     }
 }

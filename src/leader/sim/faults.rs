@@ -91,7 +91,7 @@ impl Faults {
     }
 
     /// No faults.
-    fn quiet() -> Self {
+    pub fn quiet() -> Self {
         Self {
             loss: 0,
             twice: 0,

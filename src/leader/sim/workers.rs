@@ -3,6 +3,7 @@
 //! The outbox survives a crash, running attempts do not. Results are sent to any coordinator until one has acknowledged
 //! them.
 
+mod long_runs;
 mod slots;
 mod strangers;
 
@@ -25,6 +26,7 @@ use rand::Rng as _;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::Receiver;
 
+use self::long_runs::LongRuns;
 use super::cards::{self, SimCards};
 use super::cheats::{Act, Cheat, JUNK};
 use super::faults::Defect;
@@ -59,6 +61,7 @@ pub(super) struct SimWorker {
     terms: BTreeMap<String, JobTypeTerms>,
     region: &'static str,
     cheat: Option<Cheat>,
+    pub long_runs: Option<LongRuns>,
 }
 
 impl SimWorker {
@@ -104,6 +107,7 @@ impl SimWorker {
             capabilities,
             terms: kinds.iter().map(|kind| ((*kind).to_owned(), terms.clone())).collect(),
             cheat: None,
+            long_runs: None,
             region: ["north", "south"][usize::from(n % 2)],
         }
     }
@@ -191,7 +195,7 @@ impl World {
             disk_permille: 0,
             load_permille: hand.running_attempts.load_permille(),
             room: hand.running_attempts.room(),
-            running: hand.running_attempts.running(),
+            running: hand.reported_attempts(),
             progress: Arc::default(),
             stopping: false,
             paused: false,
@@ -354,7 +358,7 @@ impl World {
         let now = self.instant();
         let hand = &mut self.crew[worker];
         // Workers of older builds end an attempt with its lease.
-        if worker.is_multiple_of(2) {
+        if worker.is_multiple_of(2) && hand.long_runs.is_none() {
             hand.running_attempts.expire(now);
         }
         let told = |(key, stop): (&Key, &mut Receiver<_>)| stop.try_recv().is_ok().then_some(*key);
@@ -421,7 +425,7 @@ impl World {
             return;
         }
         let ((job, attempt), by) = (key, hand.id);
-        let duration_ms = if hand.cheat.is_some() { u64::MAX } else { 1_500 };
+        let duration_ms = hand.reported_ms(key);
         let report = if fails || act == Act::Fail {
             let (code, detail) = (code.to_owned(), "exited with 1".to_owned());
             let fail = Box::new(Fail { job, attempt, worker: by, code, detail, retryable });

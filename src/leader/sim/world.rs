@@ -86,11 +86,12 @@ pub(super) fn has_crowd(seed: u64) -> bool {
 }
 
 impl World {
-    pub fn new(seed: u64, defect: Option<Defect>, verbose: bool) -> Self {
+    /// A world in which nothing has begun.
+    pub fn draw(seed: u64, defect: Option<Defect>, verbose: bool) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let faults = Faults::draw(&mut rng);
         let workers_max = if has_crowd(seed) { 64 } else { 8 };
-        let mut world = Self {
+        Self {
             now: 0,
             base: clock::instant(),
             queue: BTreeMap::new(),
@@ -108,7 +109,11 @@ impl World {
             trace: Trace { lines: verbose.then(Vec::new), ..Trace::default() },
             requests: BTreeMap::new(),
             rng,
-        };
+        }
+    }
+
+    pub fn new(seed: u64, defect: Option<Defect>, verbose: bool) -> Self {
+        let mut world = Self::draw(seed, defect, verbose);
         if seed % 4 == 2 {
             world.add_short_jobs();
         }

@@ -21,7 +21,7 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::unplaced::Why;
 use ciro_domain::worker::Worker;
-use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
+use ciro_domain::{Command, JobId, State, Timestamp, WorkerId};
 use ciro_mesh::Audience;
 
 pub(crate) type Key = (JobId, u32);
@@ -90,6 +90,7 @@ impl Market {
                 connected,
                 is_far,
                 has_ended,
+                outage_waits: Default::default(),
             };
             planner.plan(state, &input)
         });
@@ -214,7 +215,7 @@ pub(crate) struct WorkerDuties {
 impl WorkerDuties {
     /// Renews and ends leases.
     pub fn leases(&mut self, input: &DutyInput<'_>) -> Vec<Command> {
-        let held: Vec<(Arc<Job>, u32)> = leases::held(input.state);
+        let held = self.leases.read(input.state, input.at);
         let reports = leases::reports(&held, input.heartbeats, input.now, OFFLINE_AFTER);
         self.leases.judge(&held, &reports, leases::LeaseInput { at: input.at, instant: input.now, lease: LEASE })
     }
@@ -289,5 +290,5 @@ impl WorkerDuties {
 
 /// Jobs whose deadline has passed, or whose vote has stalled.
 pub(crate) fn overdue(state: &State, at: Timestamp) -> Vec<Command> {
-    state.overdue(at).chain(state.stalled(at)).map(|job| Command::PassDeadline { job }).collect()
+    super::deadlines::due(state, at)
 }

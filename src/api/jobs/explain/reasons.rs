@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ciro_base::clock;
 use ciro_domain::ledger::{Balance, Shortage};
 use ciro_domain::matching::{Class, class};
+use ciro_domain::outage_wait::{OutageWait, OutageWaits};
 use ciro_domain::phase::Phase;
 use ciro_domain::plural::{counted, counted_as};
 use ciro_domain::shares::LimitWaits;
@@ -47,13 +48,14 @@ pub(super) enum Offer {
 
 impl Reason {
     /// `None` unless the job is pending. `price_wait` follows from its last bids, and `is_short` from its balance.
-    /// `is_limited` says whether it waits for its client's limit.
+    /// `is_limited` says whether it waits for its client's limit, and `is_in_outage` whether it has an [`OutageWait`].
     pub fn of(
         job: &Job,
         now: Timestamp,
         price_wait: Option<PriceWait>,
         is_short: bool,
         is_limited: bool,
+        is_in_outage: bool,
     ) -> Option<Self> {
         let is_due = job.next_attempt_at <= now;
         Some(match job.phase(now) {
@@ -62,6 +64,7 @@ impl Reason {
             Phase::AwaitsParents => Self::AwaitsJobs,
             Phase::AwaitsChain => Self::AwaitsChain,
             Phase::Delayed => Self::WaitingForRetry,
+            Phase::Disconnected if is_in_outage => Self::WorkerSilent,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && is_limited => Self::Limit,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && is_short => Self::BalanceLow,
             Phase::Open | Phase::AwaitsVotes | Phase::Disconnected if is_due && let Some(wait) = price_wait => {
@@ -106,6 +109,7 @@ pub struct Reasons<'a> {
     workers: Option<Vec<RankedWorker>>,
     by_class: HashMap<Class, Offer>,
     limit_waits: LimitWaits,
+    outage_waits: OutageWaits,
 }
 
 impl<'a> Reasons<'a> {
@@ -119,6 +123,7 @@ impl<'a> Reasons<'a> {
             workers: None,
             by_class: HashMap::new(),
             limit_waits: LimitWaits::default(),
+            outage_waits: OutageWaits::default(),
         }
     }
 
@@ -126,7 +131,9 @@ impl<'a> Reasons<'a> {
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
         let is_short = self.state.shortage(job).is_some();
         let is_limited = job.needs_run() && self.limit_waits.of(self.state, job).is_some();
-        Reason::of(job, self.now, self.too_low.get(&job.id).copied(), is_short, is_limited)?.code(|| self.of_class(job))
+        let is_in_outage = self.outage_waits.any(self.state, job, self.now);
+        let price_wait = self.too_low.get(&job.id).copied();
+        Reason::of(job, self.now, price_wait, is_short, is_limited, is_in_outage)?.code(|| self.of_class(job))
     }
 
     /// The reason of the check that a held job waits for.
@@ -176,6 +183,22 @@ pub(super) fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
     Some(format!(
         "worker {worker}, which has {which}, does not answer; the attempt continues if the worker is back by {until}"
     ))
+}
+
+/// Says what the job waits for, if a run of it waits for the end of an outage.
+pub(super) fn outage(state: &State, job: &Job, now: Timestamp) -> Option<String> {
+    let waits = OutageWaits::default();
+    let (run, OutageWait { until, has_other_worker }) =
+        job.runs_held().find_map(|run| Some((run, waits.of(state, job, run, now)?)))?;
+    let (worker, attempt, until) = (run.award.worker, run.attempt, json_format::time(until));
+    let silence = format!("worker {worker}, which has attempt {attempt}, does not answer");
+    Some(match has_other_worker {
+        true => format!("{silence}; the attempt continues if the worker is back by {until}"),
+        false => format!(
+            "{silence}, and no other worker that could run the job is online; the attempt waits for either, at most \
+             until {until}"
+        ),
+    })
 }
 
 /// `lacks_room` is that of [`room::is_short`].

@@ -80,6 +80,7 @@ impl Story {
                 connected,
                 is_far,
                 has_ended,
+                outage_waits: Default::default(),
             };
             planner.plan(state, &input)
         });

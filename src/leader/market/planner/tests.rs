@@ -40,6 +40,7 @@ fn plan_among(planner: &mut RoundPlanner, state: &State, now: Instant, fresh: &A
         connected: &|_| true,
         is_far: &|_| false,
         has_ended: &|_| false,
+        outage_waits: Default::default(),
     };
     planner.plan(state, &input)
 }

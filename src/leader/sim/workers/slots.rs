@@ -84,7 +84,9 @@ impl World {
 
     fn run(&mut self, worker: usize, key: Key, is_short: bool) {
         note!(self, "worker {worker} runs {} attempt {}", key.0, key.1);
-        let took = if is_short && self.chance(800) {
+        let took = if let Some(long_runs) = &mut self.crew[worker].long_runs {
+            long_runs.start(key, &mut self.rng)
+        } else if is_short && self.chance(800) {
             SHORT_RUN_MS.into()
         } else if self.chance(100) {
             self.between(3_000, 9_000)

@@ -1,0 +1,63 @@
+//! Workers of this build whose runs take minutes, and cost 1 for each millisecond.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use ciro_domain::extension::WorkerExtension;
+use ciro_domain::{Price, metering};
+use ciro_worker::RunningAttempts;
+use rand::Rng as _;
+use rand::rngs::StdRng;
+
+use super::SimWorker;
+use crate::sim_duties::Key;
+
+pub(in crate::sim) struct LongRuns {
+    run_ms: RangeInclusive<u64>,
+    /// The true time of each run that the worker has begun.
+    pub started: BTreeMap<Key, u64>,
+    /// Whether it reports the longest possible time.
+    pub overstates: bool,
+}
+
+impl LongRuns {
+    /// Returns the time of the run.
+    pub(super) fn start(&mut self, key: Key, rng: &mut StdRng) -> u64 {
+        *self.started.entry(key).or_insert(rng.random_range(self.run_ms.clone()))
+    }
+}
+
+impl SimWorker {
+    /// The worker has two slots.
+    pub(in crate::sim) fn with_long_runs(n: u8, run_ms: RangeInclusive<u64>, rng: &mut StdRng) -> Self {
+        let mut worker = Self::new(n, rng, false);
+        worker.capabilities.max_parallel_jobs = 2;
+        worker.capabilities.extensions = [WorkerExtension::Features([metering::FEATURE.to_owned()].into())].into();
+        worker.running_attempts = RunningAttempts::new(2);
+        for terms in worker.terms.values_mut() {
+            terms.price = Price(0);
+            terms.rates.hourly.per_cpu = Price(3_600_000);
+        }
+        worker.long_runs = Some(LongRuns { run_ms, started: BTreeMap::new(), overstates: false });
+        worker
+    }
+
+    pub(in crate::sim) fn register_again(&mut self) {
+        self.registered = false;
+    }
+
+    /// The attempts in a heartbeat. Workers of this build also name those whose reports are undelivered.
+    pub(super) fn reported_attempts(&self) -> Vec<Key> {
+        let undelivered = self.outbox.keys().copied().filter(|_| self.long_runs.is_some());
+        self.running_attempts.running().into_iter().chain(undelivered).collect()
+    }
+
+    /// The duration in a report.
+    pub(super) fn reported_ms(&self, key: Key) -> u64 {
+        match &self.long_runs {
+            Some(long_runs) if !long_runs.overstates => long_runs.started[&key],
+            None if self.cheat.is_none() => 1_500,
+            _ => u64::MAX,
+        }
+    }
+}
