@@ -31,6 +31,7 @@ pub(super) mod holders;
 mod job_bids;
 mod likeness;
 mod newcomers;
+mod packing;
 mod parts;
 pub(super) mod pauses;
 pub(super) mod pending_awards;

@@ -13,7 +13,6 @@ use ciro_domain::refusal::AwardRefusal;
 use ciro_domain::unplaced::GoingPrice;
 
 use super::awards::Dropped;
-use super::expected_bills;
 use super::holders::Holders;
 use super::job_bids::{Candidate, JobBids};
 use super::newcomers::NewcomerTrials;
@@ -21,6 +20,7 @@ use super::price_memory::{Bills, PriceMemory};
 use super::round::Round;
 use super::track_record::TrackRecord;
 use super::usage::Family;
+use super::{expected_bills, packing};
 
 /// A worker is told that its bill was too high if it was this many times the winner's.
 const CLEARLY: f64 = 1.05;
@@ -84,6 +84,7 @@ pub(super) fn sift(
     }
     trials.hold_trial(&mut all, now);
     memory.holders.prefer(&mut all, round.at, now);
+    packing::prefer_used_machines(&mut all, round.at);
 
     for bids in all {
         sifted.kept.extend(bids.kept.into_iter().map(|it| it.bid));
