@@ -169,6 +169,7 @@ pub struct Node {
 pub struct Api {
     pub bind: SocketAddr,
     pub max_connections: usize,
+    pub idle_timeout_secs: u64,
     /// Maximum size of a job's inline payload, after decoding.
     pub max_payload_bytes: usize,
     pub max_body_bytes: usize,

@@ -378,6 +378,7 @@ impl Config {
     pub fn api_limits(&self) -> api::Limits {
         api::Limits {
             connections: self.api.max_connections,
+            header_timeout: Duration::from_secs(self.api.idle_timeout_secs),
             // The leader takes the submissions of all nodes, and writes of its own.
             submissions: self.cluster.max_inflight / 4,
             body_bytes: self.api.max_body_bytes,

@@ -81,6 +81,13 @@ const KEYS: &[Key] = &[
     ),
     integer("api.max_connections", 1, 100_000, 2_048, "Maximum number of client connections. Others get status 429."),
     integer(
+        "api.idle_timeout_secs",
+        5,
+        7_200,
+        75,
+        "Time after which an idle connection is closed. It must be longer than that of a load balancer in front.",
+    ),
+    integer(
         "api.max_payload_bytes",
         1,
         // The payload is sent to a worker in a message of at most 1 MiB, which also has other fields.
