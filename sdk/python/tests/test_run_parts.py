@@ -304,13 +304,24 @@ def test_a_run_gets_a_type_with_a_network_if_one_fits_and_less_if_no_worker_is_l
         ({"secs_left": 7200}, {}, 115),
         ({"secs_left": 600, "max_run_secs": 14400}, {}, 235),
         ({"fixed_price": "100"}, {"max_price": 300}, 114),
-        ({}, {"available": 200, "reserved": 800}, 114),
+        ({}, {"available": 400, "reserved": 1600}, 480),
         ({}, {"available": 1, "reserved": 199}, 114),
     ],
 )
 def test_the_default_timeout_is_one_that_a_worker_bids_for(fields, funds, minutes):
     found = placement.timeout(placed({COMMAND: [offer(**fields)]}), None, Funds(Currency("EUR", 2), **funds))
     assert found.seconds == minutes * 60
+
+
+def test_the_default_cpus_fit_the_limit_but_given_ones_stay():
+    assert placed({COMMAND: [offer()]}, cpus_limit=1).resources["cpus"] == 1
+    assert placed({COMMAND: [offer()]}, cpus_limit=6).resources["cpus"] == 4
+    assert placed({COMMAND: [offer()]}, cpus_limit=1, cpus=3).resources["cpus"] == 3
+
+
+def test_the_price_of_a_resumable_run_is_lowered_to_the_balance_and_never_raised():
+    prices = [Funds(Currency("EUR", 2), most, False, 10, 8).price_to_continue() for most in (1000, 15, None)]
+    assert prices == [18, None, None]
 
 
 def test_an_estimate_is_never_shown_too_low():

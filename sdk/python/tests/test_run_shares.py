@@ -20,6 +20,8 @@ CONFIG = f"""
 name = "attic"
 max_parallel_jobs = 4
 shutdown_grace_secs = 0
+[price]
+per_gpu_hour = "1000000"
 [jobs.python3_{sys.version_info.minor}]
 command = ["{PYTHON}", "-S", "{{files}}/.ciro-packages/ciro_runner.py", "{{files}}", "{{outputs}}"]
 checkpoints = true
@@ -70,12 +72,16 @@ def test_a_person_sees_who_has_the_gpu_and_a_preempted_run_continues(lab):
     assert "the run needs 1 GPU, and you have a limit of 0 GPUs" in refused.stderr
     assert json.loads(lab.administer("--json", "file", "list"))["files"] == []
 
+    # The balance pays for one timeout, and not for a second one beside what the first attempt is owed.
+    lab.administer("balance", "bind", "alice", "--max-price", "10000000")
+    lab.administer("balance", "set", "alice", "100000")
     lab.administer("share", "set", "alice", "--gpus", "1")
-    with alice.running("--gpus", "1", "--preemptible", "python", "train.py") as sweep:
+    with alice.running("--gpus", "1", "--preemptible", "--timeout", "359s", "python", "train.py") as sweep:
         until(lambda: "epoch 1" in sweep.shown())
-        with bob.running("--gpus", "1", "python", "train.py") as thesis:
+        with bob.running("--gpus", "1", "--priority", "7", "python", "train.py") as thesis:
             waits = f"{bob.name} waits: the only GPU is in use, and this job is next"
             until(lambda: waits in thesis.shown())
+            assert json.loads(lab.administer("--json", "job", "get", bob.name))["priority"] == 7
             lab.administer("share", "public")
             listed = bob("ps")
             assert re.search(rf"{bob.name} +nets +waiting: workers are busy", listed.stdout)
@@ -86,7 +92,9 @@ def test_a_person_sees_who_has_the_gpu_and_a_preempted_run_continues(lab):
 
             lab.administer("share", "set", "alice", "--gpus", "0")
             until(lambda: f"{alice.name} waits to continue" in sweep.shown())
-            assert re.search(rf"{alice.name} +nets +waiting to continue: workers are busy", alice("ps").stdout)
+            listed = alice("ps")
+            assert re.search(rf"{alice.name} +nets +waiting to continue: workers are busy", listed.stdout)
+            assert f"{alice.name} was preempted" in listed.stderr
             bob("cancel", bob.name)
         until(lambda: re.search("continues from its last save on attic\n.*\nfrom epoch [1-9]", sweep.shown()))
         assert "preempted to make room for another job" in sweep.shown()

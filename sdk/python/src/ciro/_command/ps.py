@@ -81,6 +81,9 @@ async def _waits(transport: Transport, runs: list[Run]) -> list[str]:
         with contextlib.suppress(CiroError):
             found = await transport.call("GET", f"/jobs/{run.id}/explain", patience=0)
             if found["state"] == "pending":
+                if run.is_interrupted() and found["attempts"] and found["attempts"][-1]["outcome"] == "declined":
+                    how = "preempted, or " * bool(run.job.get("preemptible")) + "stopped by its worker's owner"
+                    told.append(f"{run.name} was {how}")
                 told.append(await wait_text(run, found, transport))
     return told
 

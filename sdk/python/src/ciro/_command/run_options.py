@@ -47,6 +47,7 @@ def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
         parser.set_defaults(preemptible=False)
     else:
         add("--preemptible", action="store_true", help="it may pass your limit, and gives way; implies --resumable")
+    add("--priority", type=int, choices=range(1, 11), metavar="1-10", help="among your own runs; 10 is first, 5 usual")
     add("--save-every", type=_seconds, default=_SAVE_EVERY_SECS, metavar="DURATION", help="by default 10m")
     _add_ssh(parser.add_argument_group("entering it"), is_shell)
 
@@ -133,6 +134,7 @@ def options_of(given: argparse.Namespace) -> launch.Options:
         earlier=given.earlier,
         is_resumable=given.resumable or given.preemptible,
         is_preemptible=given.preemptible,
+        priority=given.priority,
         save_every_secs=given.save_every,
         is_detached=given.detach,
         permits_ssh=not given.no_ssh,

@@ -55,7 +55,7 @@ def outcome_of(run: Run) -> Outcome:
         hint = "--timeout gives it more time, if --max-price and your balance pay for that."
         return Outcome("timed out", "has reached its timeout", TIMED_OUT, hint)
     if code == "budget_used":
-        return Outcome("price limit reached", "has used up its --max-price", TIMED_OUT)
+        return Outcome("price limit reached", "has used up its --max-price or its part of your balance", TIMED_OUT)
     if code in _LOST or code == "worker_stopping":
         phrase = "has lost its worker" if code in _LOST else "was stopped by its worker's owner"
         return Outcome("worker lost" if code in _LOST else "worker stopped", phrase, FAILED, _resumable_hint(run))

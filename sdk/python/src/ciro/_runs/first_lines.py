@@ -73,6 +73,10 @@ def tell_terms(place: Placement, timeout: Timeout, funds: Funds) -> None:
         machine += f", in {place.image}" + " without a network" * (place.offers[0]["network"] is False)
     limit = duration_text(timeout.seconds) + (f" (limited by {timeout.limited_by})" if timeout.limited_by else "")
     say(f"machine: {machine}, for at most {limit}; {_price_text(place, timeout.seconds, funds)}")
+    least = min(place.bid(offer, timeout.seconds) for offer in place.offers)
+    if funds.available is not None and least > funds.available:
+        missing = funds.text(least - funds.available)
+        say(f"warning: it waits until your other jobs release {missing} of the balance; a shorter --timeout needs less")
 
 
 def _price_text(place: Placement, seconds: int, funds: Funds) -> str:

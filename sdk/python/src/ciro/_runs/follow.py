@@ -27,7 +27,7 @@ _STEPS = ("this job is next", "to make room")
 # Each replaces the node's sentence, or adds to it.
 _REASONS = {
     "price_too_low": "{}\nCancel it, and run it with a higher --max-price or a shorter --timeout.",
-    "balance_low": "your balance does not cover it. It starts when you get credit, or when other jobs release theirs",
+    "balance_low": "{}\nIt starts when you get credit, or when other jobs release theirs.",
 }
 
 
@@ -125,6 +125,9 @@ class Follower:
 
 async def wait_text(run: Run, explanation: dict[str, Any], transport: Transport) -> str:
     reason = _REASONS.get(explanation["reason"], "{}").format(await detail_of(explanation, transport))
+    if explanation["reason"] == "balance_low" and run.is_interrupted():
+        again = f"`ciro cancel {run.name}`, and start it again with `--from {run.name}` and without --timeout"
+        reason += f"\nTo continue with the time that the balance pays for, run {again}."
     return f"{run.name} waits{' to continue' * run.is_interrupted()}: {reason}"
 
 

@@ -47,6 +47,7 @@ class Options(NamedTuple):
     earlier: str | None
     is_resumable: bool
     is_preemptible: bool
+    priority: int | None
     save_every_secs: int
     is_detached: bool
     permits_ssh: bool
@@ -77,10 +78,10 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     start = await run.named(transport, options.earlier) if options.earlier else None
     if start and not cluster["closed"] and options.wishes.trusted:
         earlier.check_trust(start)
-    place = placement.place(cluster["job_types"], options.wishes)
+    limit = {} if options.is_preemptible else await shares.own_limit(transport)
+    place = placement.place(cluster["job_types"], options.wishes._replace(cpus_limit=limit.get("cpus")))
     placement.timeout(place, options.timeout_secs, funds)
-    if not options.is_preemptible:
-        await shares.check_limit(transport, place.resources)
+    shares.check_limit(limit, place.resources)
 
     files = selection.select(root, command.named, data, options.exclude, is_private)
     first_lines.tell_files(root, files)
@@ -106,7 +107,9 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         "shared": [piece.item() for piece in pieces],
         "payload": base64.b64encode(json.dumps(plan).encode()).decode(),
     }
-    if options.max_price is not None:
+    if options.is_resumable and (price := funds.price_to_continue()):
+        submission["max_price"] = str(price)
+    elif options.max_price is not None:
         submission["max_price"] = str(funds.max_price)
     if start:
         submission["resume_from"] = await earlier.start_from(transport, start)
@@ -172,6 +175,8 @@ def _fields_of_options(options: Options) -> dict[str, Any]:
     }
     if options.is_preemptible:
         fields["preemptible"] = True
+    if options.priority:
+        fields["priority"] = options.priority
     if options.permits_ssh:
         fields["ssh"] = "required" if options.wishes.needs_ssh else "allowed"
     return fields | ({"requirements": {"workers": {"trusted": True}}} if options.wishes.trusted else {})

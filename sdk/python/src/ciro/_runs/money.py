@@ -21,6 +21,15 @@ class Funds(NamedTuple):
     def text(self, amount: int) -> str:
         return self.currency.text(amount)
 
+    def price_to_continue(self) -> int | None:
+        """A `max_price` within the balance, if the present one is above it.
+
+        A later attempt reserves its whole bid beside what is owed, but never more than `max_price`. So with this one,
+        a balance that has let a run start also lets it continue, for as long as the rest pays.
+        """
+        owned = (self.available or 0) + self.reserved
+        return owned if self.max_price is not None and 0 < owned < self.max_price else None
+
     def max_price_text(self) -> str:
         return f"{'your usual ' * self.is_default}--max-price of {self.text(self.max_price or 0)}"
 

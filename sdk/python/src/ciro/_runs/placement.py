@@ -19,7 +19,7 @@ IMAGE = f"docker.io/library/python:{VERSION}"
 _TIMEOUT_SECS, _TIMEOUT_SECS_MIN = 8 * 3600, 60
 # CPUs and MiB, without and with a GPU.
 _USUAL = {False: (2, 4096), True: (4, 12288)}
-# A shorter rest of the owners' hours or of the balance is not taken for the default timeout: the run waits instead.
+# A shorter rest of the owners' hours is not taken for the default timeout: the run waits instead.
 _WORTHWHILE_SECS = 3600
 # For the upload, and for prices that change meanwhile.
 _MARGIN_SECS, _MARGIN = 300, 0.95
@@ -36,6 +36,8 @@ class Wishes(NamedTuple):
     image: str | None
     type: str | None
     needs_ssh: bool = False
+    # The client's limit, which the default must fit.
+    cpus_limit: float | None = None
 
 
 class Placement(NamedTuple):
@@ -129,7 +131,8 @@ def _of_one_kind(offers: list[Offer]) -> list[Offer]:
 
 def _resources(offers: list[Offer], wishes: Wishes) -> tuple[dict[str, Any], bool]:
     usual_cpus, usual_ram_mb = _USUAL[wishes.gpus > 0]
-    cpus, ram_mb = wishes.cpus or usual_cpus, wishes.ram_mb or usual_ram_mb
+    cpus = wishes.cpus or min(usual_cpus, wishes.cpus_limit or usual_cpus)
+    ram_mb = wishes.ram_mb or usual_ram_mb
     largest = max(offers, key=lambda it: min(it["cpus"] / cpus, 1) + min(it["ram_mb"] / ram_mb, 1))
     resources = {"cpus": min(cpus, largest["cpus"]), "ram_mb": min(ram_mb, largest["ram_mb"])}
     is_reduced = resources != {"cpus": cpus, "ram_mb": ram_mb}
@@ -171,9 +174,8 @@ def timeout(placement: Placement, wanted: int | None, funds: Funds) -> Timeout:
     if funds.max_price is not None:
         limits.append(_limit(_bought(placement, funds.max_price), funds.max_price_text()))
     if funds.available is not None:
-        bought = _bought(placement, funds.available)
-        bought = bought if bought >= _WORTHWHILE_SECS else _bought(placement, funds.available + funds.reserved)
-        limits.append(_limit(bought, "your balance"))
+        # Other jobs release most of what they have reserved, so the run rather waits than gets less time.
+        limits.append(_limit(_bought(placement, funds.available + funds.reserved), "your balance"))
     return min(limits)
 
 

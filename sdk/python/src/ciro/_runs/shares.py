@@ -24,14 +24,18 @@ async def shares_of(transport: Transport) -> Shares | None:
     return shares
 
 
-async def check_limit(transport: Transport, resources: Mapping[str, Any]) -> None:
+async def own_limit(transport: Transport) -> Mapping[str, Any]:
     shares = await shares_of(transport)
-    limit = shares["own"]["limit"] if shares and shares["own"] else {}
+    return dict(shares["own"]["limit"]) if shares and shares["own"] else {}
+
+
+def check_limit(limit: Mapping[str, Any], resources: Mapping[str, Any]) -> None:
     for key, unit in _UNITS.items():
         needed, most = resources.get(key, 0), limit.get(key)
         if most is not None and needed > most:
             detail = f"the run needs {counted(needed, unit)}, and you have a limit of {counted(most, unit)}"
-            hint = f"Lower --{key}, or ask for a higher limit. If the program loads what it finds, add --preemptible."
+            advice = f"Lower --{key}, or ask" if most else "Ask"
+            hint = f"{advice} for a higher limit. If the program loads what it finds, add --preemptible."
             raise CiroError("above_limit", detail, hint)
 
 
@@ -40,7 +44,8 @@ def sentences(shares: Shares) -> list[str]:
     own, told = shares["own"], []
     if gpus := shares["cluster"]["total"]["gpus"]:
         held, free = (shares["cluster"][part]["gpus"] for part in ("held", "free"))
-        told.append(f"the cluster has {counted(gpus, 'GPU')}: {held} held, {free} free")
+        rest = f", {gpus - held - free} on workers that have no free slot or take no jobs" * (gpus > held + free)
+        told.append(f"the cluster has {counted(gpus, 'GPU')}: {held} held, {free} free{rest}")
     limit = own and _text({key: most for key, most in own["limit"].items() if most is not None})
     if own and (gpus or limit):
         told.append(f"you hold {_holding(own)}, and {f'your limit is {limit}' if limit else 'you have no limit'}")
