@@ -47,7 +47,10 @@ async fn a_month_in_euros_adds_up_after_its_jobs_and_its_worker_are_gone() {
     cluster.run_batch("all", 4, json!({})).await;
 
     let pay = |amount, key| cluster.as_admin(&["payout", "record", &id, amount, "--idempotency-key", key]);
-    assert_eq!(pay("6EUR", "first"), pay("6EUR", "first"));
+    let first = pay("6EUR", "first");
+    for payee in [&id[..], &id[id.len() - 8..], "=HYPERLINK(1)"] {
+        assert_eq!(cluster.as_admin(&["payout", "record", payee, "6EUR", "--idempotency-key", "first"]), first);
+    }
     cluster.administer(&["payout", "reverse", pay("4EUR", "second")["id"].as_str().unwrap(), "--note", "bounced"]);
     let has_both = |status: &Value| status["earnings"]["by_hand"] == json!({"owed": "400", "paid": "600"});
     cluster.until_status(worker, "the owner sees both amounts", has_both).await;

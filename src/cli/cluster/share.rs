@@ -50,6 +50,7 @@ fn amount(text: &str) -> Result<Value, &'static str> {
 }
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
+    let sets_limit = matches!(command, Command::Set { .. });
     let (call, show): (Call, fn(&Value) -> Result<(), Failure>) = match command {
         Command::List => (fresh("/shares"), show_all),
         Command::Set { whose: Whose { client, default }, gpus, cpus } => {
@@ -62,10 +63,14 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Public => (visibility(true), show_visibility),
         Command::Private => (visibility(false), show_visibility),
     };
-    let answer = remote.client()?.call(&call).await.map_err(|failure| match failure.has_code("unknown_route") {
+    let nodes = remote.client()?;
+    let answer = nodes.call(&call).await.map_err(|failure| match failure.has_code("unknown_route") {
         true => failure.hint("shares need nodes of version 0.7.0"),
         false => failure,
     })?;
+    if sets_limit && nodes.call(&Call::get("/access/me")).await.is_ok_and(|me| me.body["required"] == false) {
+        say("warning: the cluster also takes jobs without a token, which have no limit: run `access require`");
+    }
     if remote.json { output::json(&answer.body) } else { show(&answer.body) }
 }
 
@@ -120,7 +125,12 @@ pub fn show_holdings(shares: &Value) -> Result<(), Failure> {
 fn usage(cluster: &Value) -> String {
     let (key, unit) = if cluster["total"]["gpus"] == 0 { ("cpus", "CPU") } else { ("gpus", "GPU") };
     let [total, held, free] = ["total", "held", "free"].map(|part| number(&cluster[part][key]));
-    format!("The cluster has {}: {held} held, {free} free.", counted(total, unit))
+    let thousandths = |part: &str| (cluster[part][key].as_f64().unwrap_or_default() * 1e3).round();
+    let rest = match (thousandths("total") - thousandths("held") - thousandths("free")) / 1e3 {
+        rest if rest > 0.0 => format!(", {rest} on workers that have no free slot or take no jobs"),
+        _ => String::new(),
+    };
+    format!("The cluster has {}: {held} held, {free} free{rest}.", counted(total, unit))
 }
 
 fn own_share(own: &Value) -> Option<String> {
@@ -187,5 +197,17 @@ fn table(title: &str, headings: &[&str], items: &Value, row: fn(&Value) -> Vec<S
 fn say_omitted(count: &Value, noun: &str) {
     if let Some(count @ 1..) = count.as_u64() {
         say(&format!("not listed: {}", counted(count, noun)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gpus_that_are_neither_held_nor_free_have_a_reason() {
+        let told = |free: u32| usage(&json!({"total": {"gpus": 4}, "held": {"gpus": 1}, "free": {"gpus": free}}));
+        assert_eq!(told(3), "The cluster has 4 GPUs: 1 held, 3 free.");
+        assert!(told(1).ends_with("1 held, 1 free, 2 on workers that have no free slot or take no jobs."));
     }
 }

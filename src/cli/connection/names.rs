@@ -2,6 +2,7 @@
 //!
 //! Commands that grant trust do not come here: anybody can make a key whose id ends like another one.
 
+use ciro_domain::books::payouts::Payee;
 use ciro_domain::{Digest, JobId, PeerId};
 use serde_json::Value;
 
@@ -64,6 +65,16 @@ pub async fn member(client: &Client, text: &str) -> Result<String, Failure> {
     let mut found = client.call(&Call::get("/status")).await?.body["members"].as_array().cloned().unwrap_or_default();
     found.retain(|member| is_part(&member["id"], text));
     only("member", text, &found, "id")
+}
+
+/// An owner chooses a worker's name, so a name that is also another payee's name or short id is refused.
+pub async fn payee(client: &Client, text: &str) -> Result<String, Failure> {
+    if let Ok(payee) = text.parse::<Payee>() {
+        return Ok(payee.to_string());
+    }
+    let mut found = client.call(&fresh("/payouts")).await?.body["payees"].as_array().cloned().unwrap_or_default();
+    found.retain(|payee| payee["worker_name"] == text || is_part(&payee["payee"], text));
+    only("payee", text, &found, "payee")
 }
 
 /// `digits` are a digest or its start, without `0x`.

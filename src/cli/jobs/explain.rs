@@ -144,6 +144,7 @@ fn sentences(answer: &Value) -> Vec<String> {
     let told = [
         Some(first),
         Some(reason(answer)),
+        handed_back(answer),
         award(answer),
         trial(answer),
         left_out(answer),
@@ -158,6 +159,13 @@ fn sentence(clause: &str) -> String {
     let mut letters = clause.chars();
     let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
     format!("{first}{}{}", letters.as_str().trim_end_matches('.'), if clause.ends_with('?') { "" } else { "." })
+}
+
+/// The history does not say which of the two it was.
+fn handed_back(answer: &Value) -> Option<String> {
+    let is_handed_back = |it: &&Value| it["outcome"] == "declined" && it["started_at"].is_string();
+    let attempt = cell(&items(answer, "attempts").iter().rfind(is_handed_back)?["attempt"]);
+    Some(format!("Attempt {attempt} was preempted, or stopped by its worker's owner. That is no failure."))
 }
 
 /// What the job costs. The runs of a job with redundancy have prices of their own.
@@ -274,6 +282,14 @@ mod tests {
         });
         let told = ["Job j1 is completed.", "Attempt 1 brought the result.", "Its price is 7, from 1 bid."];
         assert_eq!(sentences(&answer), told);
+    }
+
+    #[test]
+    fn only_an_attempt_that_was_declined_after_its_start_was_handed_back() {
+        let told =
+            |at: Value| handed_back(&json!({"attempts": [{"attempt": 1, "outcome": "declined", "started_at": at}]}));
+        assert!(told("T0".into()).unwrap().starts_with("Attempt 1 was preempted"));
+        assert_eq!(told(Value::Null), None);
     }
 
     #[test]

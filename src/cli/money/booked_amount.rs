@@ -1,12 +1,15 @@
-//! Amounts for balances and payouts. A mistake in one is money, so `1.000EUR` is not taken for one euro.
+//! Amounts for balances and payouts. A mistake in one is money, so `1.000EUR` is not taken for one euro, and `100` is
+//! not taken for a hundred millionths in silence.
 
+use std::io::{IsTerminal, Write};
 use std::str::FromStr;
 
 use ciro_domain::Price;
 use ciro_domain::books::is_chain_token;
-use ciro_domain::currency::{Amount, Currency, NotAnAmount, USUAL_DECIMALS};
+use ciro_domain::currency::{Amount, Currency, NotAnAmount, USUAL_DECIMALS, cent, show};
 
 use crate::error::Failure;
+use crate::terminal::output::say;
 
 #[derive(Clone, Debug)]
 pub struct BookedAmount {
@@ -41,8 +44,32 @@ impl BookedAmount {
                 Failure::usage(message).hint(format!("write {whole}{rest}{symbol} for thousands, or {fraction}"))
             );
         }
+        if let Some(doubt) = self.doubt(currency) {
+            say(&format!("warning: {name}: {doubt}"));
+            confirm("use this amount")?;
+        }
         self.amount.resolve(currency).map_err(|problem| Failure::usage(format!("{name}: {problem}")))
     }
+
+    /// Says what a plain number comes to, if that is at most a cent of a unit with more decimals.
+    fn doubt(&self, currency: Option<&Currency>) -> Option<String> {
+        let (&Amount::Units(units), cent, symbol) = (&self.amount, cent(currency).0, currency?.symbol()) else {
+            return None;
+        };
+        (cent > 1 && (1..=cent).contains(&units.0))
+            .then(|| format!("{units} without a unit is only {}. Did you mean {units}{symbol}?", show(units, currency)))
+    }
+}
+
+/// Asks on a terminal. A script is not asked.
+pub(super) fn confirm(action: &str) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(());
+    }
+    write!(std::io::stderr(), "Type yes to {action}: ")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    if answer.trim() == "yes" { Ok(()) } else { Err(Failure::usage("the answer was not yes. Nothing was changed")) }
 }
 
 /// People write a unit with the usual decimals as they write one with cents. Other decimals were the operator's choice.
@@ -53,6 +80,16 @@ fn has_ambiguous_point(currency: &Currency) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_plain_number_up_to_a_cent_is_doubted() {
+        let doubt =
+            |text: &str, decimals| text.parse::<BookedAmount>().unwrap().doubt(Currency::new("EUR", decimals).as_ref());
+        assert_eq!(doubt("100", 6).unwrap(), "100 without a unit is only 0.0001 EUR. Did you mean 100EUR?");
+        for (text, decimals) in [("0", 6), ("10001", 6), ("0.0001EUR", 6), ("1", 2), ("1", 0)] {
+            assert_eq!(doubt(text, decimals), None, "{text}");
+        }
+    }
 
     #[test]
     fn a_point_before_three_digits_is_ambiguous_in_a_unit_that_people_write_with_cents() {

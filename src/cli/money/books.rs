@@ -3,7 +3,6 @@
 use std::io::IsTerminal;
 
 use ciro_domain::books::Month;
-use ciro_domain::books::payouts::Payee;
 use ciro_domain::currency::Currency;
 use serde_json::{Value, json};
 
@@ -12,6 +11,7 @@ use super::currency;
 use super::entry_key::send_once;
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh};
+use crate::connection::names;
 use crate::error::Failure;
 use crate::terminal::output::{self, cell, say};
 
@@ -66,7 +66,7 @@ pub enum PayoutCommand {
     /// Note a payment that you have made. No money is moved
     Record {
         /// As shown by `payout list`
-        payee: Payee,
+        payee: String,
         /// Such as 2.50EUR, or a whole number in the smallest unit. At most what is owed
         amount: BookedAmount,
         /// Such as the number of an invoice
@@ -87,7 +87,7 @@ pub enum PayoutCommand {
     /// List the noted payments
     Payments {
         /// Only those to this payee
-        payee: Option<Payee>,
+        payee: Option<String>,
         /// Only those that were noted or reversed in this month in UTC, such as 2027-01
         #[arg(long)]
         month: Option<Month>,
@@ -105,7 +105,7 @@ pub enum PayoutCommand {
 #[derive(Debug, clap::Args)]
 pub struct Correction {
     /// As shown by `payout list`, or a payout address or a worker's id that the list has lost
-    payee: Payee,
+    payee: String,
     /// Add this to its earnings, such as 2.50EUR
     #[arg(long, value_name = "AMOUNT", required_unless_present = "subtract", conflicts_with = "subtract")]
     add: Option<BookedAmount>,
@@ -122,7 +122,13 @@ pub struct Correction {
 
 pub async fn statement(args: &StatementArgs, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
     let call = fresh("/balance/statement").query_if("client", args.client.as_ref()).query_if("month", args.month);
-    let Some(statement) = read(nodes, call, &args.format, remote).await? else { return Ok(()) };
+    let statement = read(nodes, call, &args.format, remote).await.map_err(|failure| {
+        match args.client.is_none() && failure.has_code("unknown_client") {
+            true => failure.hint("run `balance statement CLIENT` for each client that `balance list` shows"),
+            false => failure,
+        }
+    })?;
+    let Some(statement) = statement else { return Ok(()) };
     let entries = statement["entries"].as_array().cloned().unwrap_or_default();
     let spending = statement["spent"].as_str().and_then(|it| it.parse::<i128>().ok()).map(|it| (-it).to_string());
     let opening = json!({"at": statement["since"], "kind": "opening", "amount": statement["opening"]});
@@ -146,12 +152,17 @@ pub async fn payout(command: PayoutCommand, remote: &Remote) -> Result<(), Failu
             list(&nodes, fresh("/payouts"), ("payees", columns), &format, remote).await
         }
         PayoutCommand::Payments { payee, month, format } => {
+            let payee = match payee {
+                Some(text) => Some(names::payee(&nodes, &text).await?),
+                None => None,
+            };
             let call = fresh("/payouts/payments").query_if("payee", payee).query_if("month", month);
             list(&nodes, call, ("payments", PAYMENTS), &format, remote).await
         }
         PayoutCommand::Record { payee, amount, note, idempotency_key } => {
+            let payee = names::payee(&nodes, &payee).await?;
             let amount = amount.resolve("amount", currency::of_books(&nodes).await?.as_ref())?;
-            let body = json!({"payee": payee.to_string(), "amount": amount.to_string(), "note": note});
+            let body = json!({"payee": payee, "amount": amount.to_string(), "note": note});
             let send = async |call: &Call| change_payment(&nodes, call, remote).await;
             send_once(Call::post("/payouts/payments").body(body), idempotency_key, send).await
         }
@@ -172,7 +183,7 @@ async fn correct(args: Correction, nodes: &Client, remote: &Remote) -> Result<()
     let sign = if args.subtract.is_some() { "-" } else { "" };
     let amount = args.add.or(args.subtract).map(|amount| amount.resolve("amount", currency.as_ref())).transpose()?;
     let amount = format!("{sign}{}", amount.unwrap_or_default());
-    let body = json!({"payee": args.payee.to_string(), "amount": amount, "note": args.note});
+    let body = json!({"payee": names::payee(nodes, &args.payee).await?, "amount": amount, "note": args.note});
     let send = async |call: &Call| {
         let correction = nodes.call(call).await?.body;
         if remote.json { output::json(&correction) } else { table(vec![correction], CORRECTIONS, currency) }
