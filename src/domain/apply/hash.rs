@@ -58,9 +58,6 @@ impl State {
         for id in &touched.tickets {
             absorb(&mut hash, &mut buffer, &(id, self.access.ticket(*id)));
         }
-        for key in &touched.refused_keys {
-            absorb(&mut hash, &mut buffer, &(key, self.access.refused_keys.0.get(key)));
-        }
         if touched.members {
             absorb(&mut hash, &mut buffer, &self.members);
         }
@@ -164,6 +161,9 @@ impl State {
         }
         if touched.access && self.level >= RUNS {
             absorb(hash, buffer, self.share_rules());
+        }
+        for key in &touched.refused_keys {
+            absorb(hash, buffer, &(key, self.access.refused_keys.0.get(key)));
         }
         for client in &touched.balances {
             absorb(hash, buffer, &(self.binding(*client), self.excess(*client)));
