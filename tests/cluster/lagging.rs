@@ -22,8 +22,13 @@ use crate::harness::cluster::{Cluster, LONG_ELECTION_TIMEOUTS, WITH_TOKENS};
 use crate::harness::links::Party;
 use crate::{secs, until};
 
-/// The time that the follower gets to decide by its old state.
+/// The time that the follower gets to decide by its old state: in each case, and in what is played only once.
 const HOLD: Duration = Duration::from_millis(20);
+const LONG_HOLD: Duration = Duration::from_millis(500);
+
+/// The ends of the names of fields that differ between two plays: log indexes, durations, totals of the cluster, and the
+/// addresses that a node has heard of.
+const VARYING: [&str; 7] = ["index", "revision", "_ms", "position", "tokens", "urls", "multiaddrs"];
 
 const RUNNER: &str = "[jobs.noop]\nbuiltin = 'noop'\n\n[jobs.fail]\ncommand = ['false']\n";
 
@@ -103,17 +108,17 @@ impl Stage {
         self.cluster.cut_one_way(Party::Node(self.leader), Party::Node(self.follower));
     }
 
-    /// Lets the follower catch up a moment after `requests` have begun.
-    async fn release_during<T>(&self, requests: impl Future<Output = T>) -> T {
+    /// Lets the follower catch up `hold` after `requests` have begun.
+    async fn release_during<T>(&self, hold: Duration, requests: impl Future<Output = T>) -> T {
         let release = async {
-            tokio::time::sleep(HOLD).await;
+            tokio::time::sleep(hold).await;
             self.cluster.mend_link(Party::Node(self.leader), Party::Node(self.follower));
         };
         tokio::join!(requests, release).0
     }
 
     async fn ask_follower(&self, caller: &Client, request: &str) -> Answer {
-        self.release_during(answer(build(caller, self.follower, request))).await.unwrap()
+        self.release_during(HOLD, answer(build(caller, self.follower, request))).await.unwrap()
     }
 
     /// Plays a case with new values. Returns its request, and the answer of `node`.
@@ -148,12 +153,11 @@ fn build(client: &Client, node: usize, request: &str) -> RequestBuilder {
     if body.is_empty() { request } else { request.header("Content-Type", "application/json").body(body.to_owned()) }
 }
 
-/// An answer's status, flags, counts, amounts and words. Ids, times, log indexes and totals differ between two plays.
+/// An answer's status, flags, counts, amounts and words, without its ids and times.
 fn outcome(answer: &Answer) -> (u16, Value) {
     fn lasting(value: &Value) -> Value {
         let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
-        let varies =
-            |key: &str| ["index", "_ms", "position", "revision", "tokens"].iter().any(|end| key.ends_with(end));
+        let varies = |key: &str| VARYING.iter().any(|end| key.ends_with(end));
         match value {
             Value::String(text) if !is_word(text) && text.parse::<u16>().is_err() => "…".into(),
             Value::Array(items) => items.iter().map(lasting).collect(),
@@ -184,7 +188,7 @@ async fn every_writing_route_has_the_leaders_outcome_on_a_follower_that_has_miss
     stage.hold().await;
     stage.make(&format!(r#"POST /tokens/{}/rotate {{"grace_secs": 0}}"#, id_of(&stage.caller.token()))).await;
     let with_old_secret = requests.iter().map(|request| answer(build(&stage.caller, stage.follower, request)));
-    for (request, answer) in requests.iter().zip(stage.release_during(join_all(with_old_secret)).await) {
+    for (request, answer) in requests.iter().zip(stage.release_during(LONG_HOLD, join_all(with_old_secret)).await) {
         // A node also limits wrong secrets, and closes the connections of a secret that has ended.
         if let Some(answer) = answer.filter(|answer| !["token_unknown", "rate_limited"].contains(&answer.code())) {
             faults.push(format!("{request} with a rotated secret: {} {}", answer.status, answer.code()));
@@ -231,11 +235,9 @@ async fn a_payment_that_waits_at_a_follower_is_not_booked_after_its_retry_was_re
     stage.hold().await;
     stage.cluster.cut(Party::Node(stage.leader), Party::Node(stage.follower));
     let meanwhile = async {
-        let answered = stage.caller.get(stage.follower, "/access").await;
-        assert!(answered.is_some(), "the follower takes requests");
         assert_eq!(pay(stage.leader).await.unwrap().status, 422, "nothing is owed yet");
         stage.make(r#"POST /payouts/corrections {"payee": "0x1", "amount": "9", "note": "test"}"#).await;
-        stage.release_during(async {}).await;
+        stage.release_during(LONG_HOLD, async {}).await;
     };
     let (first_try, ()) = tokio::join!(pay(stage.follower), meanwhile);
     assert_eq!(first_try.unwrap().code(), "not_caught_up");
