@@ -50,7 +50,6 @@ fn amount(text: &str) -> Result<Value, &'static str> {
 }
 
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
-    let sets_limit = matches!(command, Command::Set { .. });
     let (call, show): (Call, fn(&Value) -> Result<(), Failure>) = match command {
         Command::List => (fresh("/shares"), show_all),
         Command::Set { whose: Whose { client, default }, gpus, cpus } => {
@@ -63,14 +62,10 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Public => (visibility(true), show_visibility),
         Command::Private => (visibility(false), show_visibility),
     };
-    let nodes = remote.client()?;
-    let answer = nodes.call(&call).await.map_err(|failure| match failure.has_code("unknown_route") {
+    let answer = remote.client()?.call(&call).await.map_err(|failure| match failure.has_code("unknown_route") {
         true => failure.hint("shares need nodes of version 0.7.0"),
         false => failure,
     })?;
-    if sets_limit && nodes.call(&Call::get("/access/me")).await.is_ok_and(|me| me.body["required"] == false) {
-        say("warning: the cluster also takes jobs without a token, which have no limit: run `access require`");
-    }
     if remote.json { output::json(&answer.body) } else { show(&answer.body) }
 }
 
