@@ -1,7 +1,6 @@
 //! Amounts for balances and payouts. A mistake in one is money, so `1.000EUR` is not taken for one euro, and `100` is
 //! not taken for a hundred millionths in silence.
 
-use std::io::{IsTerminal, Write};
 use std::str::FromStr;
 
 use ciro_domain::Price;
@@ -46,7 +45,6 @@ impl BookedAmount {
         }
         if let Some(doubt) = self.doubt(currency) {
             say(&format!("warning: {name}: {doubt}"));
-            confirm("use this amount")?;
         }
         self.amount.resolve(currency).map_err(|problem| Failure::usage(format!("{name}: {problem}")))
     }
@@ -59,17 +57,6 @@ impl BookedAmount {
         (cent > 1 && (1..=cent).contains(&units.0))
             .then(|| format!("{units} without a unit is only {}. Did you mean {units}{symbol}?", show(units, currency)))
     }
-}
-
-/// Asks on a terminal. A script is not asked.
-pub(super) fn confirm(action: &str) -> Result<(), Failure> {
-    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Ok(());
-    }
-    write!(std::io::stderr(), "Type yes to {action}: ")?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    if answer.trim() == "yes" { Ok(()) } else { Err(Failure::usage("the answer was not yes. Nothing was changed")) }
 }
 
 /// People write a unit with the usual decimals as they write one with cents. Other decimals were the operator's choice.

@@ -2,12 +2,13 @@
 //!
 //! Invariant: before a unit is replaced, the command shows how the existing amounts will read.
 
+use std::io::{IsTerminal, Write};
+
 use ciro_domain::Price;
 use ciro_domain::currency::{Currency, show};
 use ciro_domain::plural::counted;
 use serde_json::json;
 
-use super::booked_amount::confirm;
 use super::{bill, currency};
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh};
@@ -36,7 +37,7 @@ pub(super) async fn run(args: Args, nodes: &Client, remote: &Remote) -> Result<(
     let symbol = Some(args.symbol.as_str()).filter(|symbol| *symbol != "none");
     let is_relabelled = args.relabel && preview(symbol, args.decimals, nodes).await?;
     if is_relabelled && !args.yes {
-        confirm("relabel all amounts")?;
+        confirm()?;
     }
     let body = json!({"symbol": symbol, "decimals": args.decimals, "relabel": args.relabel});
     let answer = nodes.call(&Call::post("/balances/unit").body(body).idempotent()).await?.body;
@@ -85,4 +86,15 @@ async fn preview(symbol: Option<&str>, decimals: Option<u32>, nodes: &Client) ->
         say(&format!("  owed to the workers' owners: {}", change(owed)));
     }
     Ok(true)
+}
+
+/// A script is not asked.
+fn confirm() -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(());
+    }
+    write!(std::io::stderr(), "Type yes to relabel all amounts: ")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    if answer.trim() == "yes" { Ok(()) } else { Err(Failure::usage("the answer was not yes. Nothing was changed")) }
 }
