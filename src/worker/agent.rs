@@ -171,7 +171,7 @@ impl Agent {
     /// reports. Without grace it does not wait for coordinators. Returns the time by which the worker must have ended.
     pub async fn wind_down(&mut self, inputs: &mut AgentInputs, grace: Duration) -> Instant {
         info!(running = self.parts.running_attempts.running().len(), "stopping");
-        self.parts.attempt_runner.stop.cancel();
+        self.parts.attempt_runner.begin_stop();
         self.send_heartbeat();
         telemetry::extend_stop(grace + STOP_EXTENSION);
         let (grace_ends, give_up) = (clock::instant() + grace, clock::instant() + self.settings.owner.stop_max);

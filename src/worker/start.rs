@@ -375,22 +375,19 @@ impl Resources {
             .with_output_policy(output_policy.clone())
             .with_warm_limits(settings.warm_limits());
         executor.watch_readiness(tasks, &gpus);
-        let stop = CancellationToken::new();
-        let grace_max = settings.owner.save_grace_max;
         let attempt_runner = Arc::new(AttemptRunner {
             slots,
             executor,
             stored_files: StoredFiles::new(inputs.clone(), output_policy.blobs.clone(), coordinator_client.clone()),
             inputs,
             shared_files,
-            checkpoints: Checkpoints::new(checkpoints, coordinator_client.clone(), grace_max, stop.clone()),
+            checkpoints: Checkpoints::new(checkpoints, coordinator_client.clone(), settings.owner.save_grace_max),
             output_policy,
             logs,
             outbox,
-            coordinators: coordinator_client.clone(),
             identity,
             done,
-            stop,
+            stop: CancellationToken::new(),
         });
         // Simulated workers share one disk, and have no owner to answer.
         if !is_simulated {

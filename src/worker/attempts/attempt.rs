@@ -19,7 +19,6 @@ use tracing::{debug, info, warn};
 
 use super::running_attempts::{Cause, Key};
 use super::slots::{Claim, Slot, Slots, Turn};
-use crate::cluster::coordinator_client::CoordinatorClient;
 use crate::cluster::outbox::Outbox;
 use crate::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, InputSource, OutputPolicy};
 use crate::files::checkpoints::Checkpoints;
@@ -52,7 +51,6 @@ pub(crate) struct AttemptRunner {
     pub output_policy: OutputPolicy,
     pub logs: JobLogs,
     pub outbox: Outbox,
-    pub coordinators: CoordinatorClient,
     pub identity: Identity,
     pub done: mpsc::Sender<Done>,
     /// Cancelled when the worker is told to stop.
@@ -74,6 +72,12 @@ pub(crate) struct Done {
 }
 
 impl AttemptRunner {
+    /// Notes that the worker is told to stop.
+    pub fn begin_stop(&self) {
+        self.stop.cancel();
+        self.checkpoints.is_stopping.store(true, Ordering::Relaxed);
+    }
+
     /// Runs an attempt when it has a slot. One that gets none goes to another worker, and no attempt is used up.
     pub async fn run(&self, work: Attempt, claim: Claim, mut stop: oneshot::Receiver<Cause>) {
         let (key @ (job, attempt), is_short, turn) = (work.key, !claim.short_for.is_zero(), claim.turn.clone());
@@ -121,7 +125,7 @@ impl AttemptRunner {
         let ended = tokio::select! {
             biased;
             ended = self.logs.record(key, &log, is_result, self.execute(work, stop)) => ended,
-            never = outage_time.count(|| self.coordinators.is_cut_off()) => match never {},
+            never = outage_time.count(|| self.checkpoints.coordinators.is_cut_off()) => match never {},
         };
         let ended = self.output_policy.store_output(ended).await;
         let ended = self.unless_stopped(ended).await;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -25,7 +26,6 @@ use ciro_domain::files::{FileRef, PARTS_MAX};
 use ciro_mesh::Lane;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
 use crate::cluster::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
 use crate::executor::{Attempt, Checkpoint, Destination, Occasion, Outcome, Saved};
@@ -114,11 +114,11 @@ impl Offer {
 
 pub(crate) struct Checkpoints {
     pub store: Store,
-    coordinators: CoordinatorClient,
+    pub coordinators: CoordinatorClient,
     /// The owner's limit for the time that a job gets to save after SIGTERM.
     grace_max: Duration,
-    /// Cancelled when the worker is told to stop.
-    stop: CancellationToken,
+    /// Set when the worker is told to stop.
+    pub is_stopping: AtomicBool,
     /// Each attempt that may still save has a clone.
     attempts: Arc<()>,
     pub unsaved: Mutex<Unsaved>,
@@ -151,8 +151,9 @@ fn has_save_to_spare(saves: u32, run_time: Duration, every: Duration) -> bool {
 }
 
 impl Checkpoints {
-    pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration, stop: CancellationToken) -> Self {
-        Self { store, coordinators, grace_max, stop, attempts: Arc::default(), unsaved: Mutex::default() }
+    pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration) -> Self {
+        let is_stopping = AtomicBool::new(false);
+        Self { store, coordinators, grace_max, is_stopping, attempts: Arc::default(), unsaved: Mutex::default() }
     }
 
     pub fn is_idle(&self) -> bool {
@@ -310,7 +311,7 @@ impl Checkpoints {
                 }
                 self.coordinators.coordinators.avoid(node, clock::instant());
             }
-            failures += u32::from(!self.coordinators.is_cut_off() || self.stop.is_cancelled());
+            failures += u32::from(!self.coordinators.is_cut_off() || self.is_stopping.load(Ordering::Relaxed));
             tokio::time::sleep(PAUSE).await;
         }
         Err(why)
