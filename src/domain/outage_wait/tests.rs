@@ -56,7 +56,7 @@ impl Scene {
 
 #[test]
 fn a_run_that_nobody_could_take_over_waits_until_its_deadline_or_a_day_after_its_timeout() {
-    let mut scene = Scene::new("another type");
+    let mut scene = Scene::new("wordcount");
     assert_eq!(scene.end_of_wait(&scene.job(), 5), None, "its worker is online");
     scene.set(5, HOLDER, Liveness::Offline);
     let mut job = scene.job();
@@ -82,7 +82,7 @@ fn a_run_gets_its_grace_and_at_least_a_minute_from_the_return_of_another_worker(
 
 #[test]
 fn streams_checked_jobs_and_jobs_with_their_own_grace_do_not_wait() {
-    let mut scene = Scene::new("another type");
+    let mut scene = Scene::new("wordcount");
     scene.set(5, HOLDER, Liveness::Offline);
     let check = JobExtension::Check(Check::default().into());
     for extension in [JobExtension::Streamed, check, JobExtension::DisconnectGraceSecs(0)] {

@@ -28,7 +28,7 @@ impl LongRuns {
 }
 
 impl SimWorker {
-    /// The worker has two slots.
+    /// The worker has two slots, and its bids promise the shortest time.
     pub(in crate::sim) fn with_long_runs(n: u8, run_ms: RangeInclusive<u64>, rng: &mut StdRng) -> Self {
         let mut worker = Self::new(n, rng, false);
         worker.capabilities.max_parallel_jobs = 2;
@@ -38,6 +38,7 @@ impl SimWorker {
             terms.price = Price(0);
             terms.rates.hourly.per_cpu = Price(3_600_000);
         }
+        worker.slots.expected_ms.insert("sha256".to_owned(), u32::try_from(*run_ms.start()).unwrap());
         worker.long_runs = Some(LongRuns { run_ms, started: BTreeMap::new(), overstates: false });
         worker
     }
