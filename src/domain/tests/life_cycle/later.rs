@@ -3,7 +3,7 @@
 //! The histories of levels 5 to 7 are [recorded](super::recorded), so a new rule may draw numbers only at a later level.
 
 use super::generator::{Dice, Generator};
-use crate::access::{AccessCommand, ClientId, Grant, Right, TicketCommand, TokenId};
+use crate::access::{AccessCommand, Caller, ClientId, Decided, Grant, Identity, Premises, Right, TicketCommand, TokenId};
 use crate::batches::{BatchCommand, BatchKey, Entry};
 use crate::books::payouts::{NewPayment, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
@@ -42,6 +42,7 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
         entry.commands.extend(last_save(state, &mut generator.dice));
         entry.commands.extend(connection(state, at));
         entry.commands.extend(limit(at).into_iter().map(Command::Access));
+        entry.commands.iter_mut().for_each(|command| add_premises(command, state, at));
     }
     if state.follows(Rule::AnyVariable) && generator.dice.one_in(150) {
         entry.commands.extend(super::variables::award_with_variable(&mut generator.dice));
@@ -97,10 +98,20 @@ fn limit(at: crate::Timestamp) -> Vec<AccessCommand> {
     vec![AccessCommand::Require { trial_ms: None }, AccessCommand::Share(command), AccessCommand::Optional]
 }
 
+/// Some changes of the books are tries that arrived long ago, perhaps before a refusal of their key. It draws no numbers.
+fn add_premises(command: &mut Command, state: &State, at: crate::Timestamp) {
+    if matches!(command, Command::Access(AccessCommand::Books(_))) {
+        let arrived_after = if at.0.is_multiple_of(3) { 0 } else { state.applied() };
+        let caller = Caller { identity: Identity::Local { node: 1.into(), user: 0 }, address: None };
+        let premises = Premises { arrived_after, ..Premises::default() };
+        *command = Command::Decided(Decided { caller, premises, command: command.clone() }.into());
+    }
+}
+
 /// Into a job that permits it, in any state. It draws no numbers.
 fn connection(state: &State, at: crate::Timestamp) -> Option<Command> {
     let job = state.jobs_after(None).find(|job| job.spec.ssh().is_some()).filter(|_| at.0.is_multiple_of(7))?;
-    let caller = crate::access::Caller { identity: crate::access::Identity::Anonymous, address: None };
+    let caller = Caller { identity: Identity::Anonymous, address: None };
     Some(Command::ByClient { caller, command: Box::new(Command::Enter { job: job.id, attempt: job.attempt }) })
 }
 
