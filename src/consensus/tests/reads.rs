@@ -102,7 +102,8 @@ async fn answers_from_before_a_read_do_not_confirm_it() {
         tokio::time::sleep(Duration::from_millis(50)).await;
         lease_index(&client.context).await
     };
-    let (read, leased) = tokio::join!(linearizable_read::read_index(&client.context.raft, Duration::from_secs(1)), deliver);
+    let (read, leased) =
+        tokio::join!(linearizable_read::read_index(&client.context.raft, Duration::from_secs(1)), deliver);
     assert!(read.is_err() && leased.is_err(), "a leader without a quorum serves reads: {read:?}, {leased:?}");
     assert!(client.context.last_quorum() < Some(cut), "old answers make its state look fresh");
     drop(client);

@@ -437,7 +437,8 @@ fn raft_keeps_the_guarantees_of_the_log_model() {
     let all: Vec<Seen> = (first..first + count).map(|seed| play(seed, None)).collect();
     let sum = |what: fn(&Seen) -> u64| all.iter().map(what).sum::<u64>();
     let asked = [sum(|it| it.writes), sum(|it| it.reads), sum(|it| it.leased)];
-    let faults = [sum(|it| it.crashes), sum(|it| it.pauses), sum(|it| it.term), sum(|it| it.copies), sum(|it| it.jumps)];
+    let faults =
+        [sum(|it| it.crashes), sum(|it| it.pauses), sum(|it| it.term), sum(|it| it.copies), sum(|it| it.jumps)];
     println!("writes, reads, lease reads: {asked:?}; crashes, pauses, terms, copies, clock jumps: {faults:?}");
     assert!(count < 10 || asked.iter().chain(&faults).all(|sum| *sum > 2), "{asked:?}, {faults:?}");
 }

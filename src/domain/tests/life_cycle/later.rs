@@ -3,7 +3,9 @@
 //! The histories of levels 5 to 7 are [recorded](super::recorded), so a new rule may draw numbers only at a later level.
 
 use super::generator::{Dice, Generator};
-use crate::access::{AccessCommand, Caller, ClientId, Decided, Grant, Identity, Premises, Right, TicketCommand, TokenId};
+use crate::access::{
+    AccessCommand, Caller, ClientId, Decided, Grant, Identity, Premises, Right, TicketCommand, TokenId,
+};
 use crate::batches::{BatchCommand, BatchKey, Entry};
 use crate::books::payouts::{NewPayment, PaymentId};
 use crate::books::{BalanceChange, BooksCommand};
