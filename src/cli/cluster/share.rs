@@ -49,8 +49,10 @@ fn amount(text: &str) -> Result<Value, &'static str> {
     }
 }
 
+type Show = fn(&Value) -> Result<(), Failure>;
+
 pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
-    let (call, show): (Call, fn(&Value) -> Result<(), Failure>) = match command {
+    let (call, show): (Call, Show) = match command {
         Command::List => (fresh("/shares"), show_all),
         Command::Set { whose: Whose { client, default }, gpus, cpus } => {
             let body = json!({"client": client, "default": default, "gpus": gpus, "cpus": cpus});
