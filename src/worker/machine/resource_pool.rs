@@ -7,6 +7,8 @@
 //! * No card is granted to two attempts, and the grants never exceed what the worker offers.
 //! * An attempt that reserves nothing is given the cards that are free when it starts. If the owner sells GPUs by
 //!   the hour, it gets only the one that it requires and pays for, or none.
+//! * Free GPUs with the fewest attempts come first. An attempt that requires a GPU and reserves nothing counts on the
+//!   first one that it is given, which programs use by default.
 
 use std::collections::BTreeMap;
 
@@ -43,6 +45,8 @@ pub struct ResourcePool {
     /// The cards for an attempt without a reservation, while none is reserved.
     shared: Option<Vec<String>>,
     reserved: BTreeMap<Key, (Resources, Vec<String>)>,
+    /// The first GPU of each attempt that requires one and reserves nothing.
+    unreserved: BTreeMap<Key, String>,
 }
 
 impl ResourcePool {
@@ -63,11 +67,10 @@ impl ResourcePool {
 
     pub fn has_room(&self, wanted: Wanted<'_>) -> bool {
         let Some(asked) = wanted.resources else {
-            return !wanted.needs_gpu || self.cards.is_empty() || self.free_cards("").next().is_some();
+            return !wanted.needs_gpu || self.cards.is_empty() || !self.free_cards("").is_empty();
         };
         let free = self.reserved.values().fold(self.total, |free, (held, _)| free.minus(*held));
-        free.covers(wire::resources_from_proto(asked))
-            && self.free_cards(&asked.gpu_model).count() >= asked.gpus as usize
+        free.covers(wire::resources_from_proto(asked)) && self.free_cards(&asked.gpu_model).len() >= asked.gpus as usize
     }
 
     pub fn unreserved_memory_mb(&self) -> u64 {
@@ -86,23 +89,32 @@ impl ResourcePool {
             return None;
         }
         let Some(asked) = wanted.resources else {
-            if self.sells_gpus {
-                let cards = self.free_cards("").take(wanted.needs_gpu.into()).cloned().collect();
-                return Some(Grant { resources: None, cards: Some(cards) });
-            }
-            let is_any_reserved = self.reserved.values().any(|(_, cards)| !cards.is_empty());
-            let cards =
-                if is_any_reserved { Some(self.free_cards("").cloned().collect()) } else { self.shared.clone() };
-            return Some(Grant { resources: None, cards });
+            return Some(Grant { resources: None, cards: self.share(key, wanted.needs_gpu) });
         };
-        let cards: Vec<String> = self.free_cards(&asked.gpu_model).take(asked.gpus as usize).cloned().collect();
+        let mut cards = self.free_cards(&asked.gpu_model);
+        cards.truncate(asked.gpus as usize);
         let resources = wire::resources_from_proto(asked);
         self.reserved.insert(key, (resources, cards.clone()));
         Some(Grant { resources: Some(resources), cards: Some(cards) })
     }
 
+    /// The GPUs of an attempt that reserves nothing.
+    fn share(&mut self, key: Key, needs_gpu: bool) -> Option<Vec<String>> {
+        let mut cards = self.free_cards("");
+        if let Some(first) = cards.first().filter(|_| needs_gpu) {
+            self.unreserved.insert(key, first.clone());
+        }
+        if self.sells_gpus {
+            cards.truncate(needs_gpu.into());
+            return Some(cards);
+        }
+        let is_as_offered = cards.iter().eq(self.cards.iter().map(|card| &card.id));
+        if is_as_offered { self.shared.clone() } else { Some(cards) }
+    }
+
     pub fn release(&mut self, key: Key) {
         self.reserved.remove(&key);
+        self.unreserved.remove(&key);
     }
 
     /// The pool after these attempts have ended.
@@ -112,9 +124,13 @@ impl ResourcePool {
         pool
     }
 
-    fn free_cards<'a>(&'a self, model: &'a str) -> impl Iterator<Item = &'a String> {
+    /// The GPUs of this model that are not reserved, those with the fewest attempts first.
+    fn free_cards(&self, model: &str) -> Vec<String> {
         let is_free = |card: &&Card| !self.reserved.values().any(|(_, cards)| cards.contains(&card.id));
-        self.cards.iter().filter(is_free).filter(|card| is_gpu_model(&card.model, model)).map(|card| &card.id)
+        let free = self.cards.iter().filter(is_free).filter(|card| is_gpu_model(&card.model, model));
+        let mut ids: Vec<String> = free.map(|card| card.id.clone()).collect();
+        ids.sort_by_key(|id| self.unreserved.values().filter(|used| *used == id).count());
+        ids
     }
 }
 
@@ -144,6 +160,7 @@ mod tests {
     fn a_card_belongs_to_one_attempt_until_that_has_ended() {
         let pool = &mut ResourcePool::new(&Capabilities { ram_mb: 100, ..Capabilities::default() }, &gpus());
         assert_eq!(reserve(pool, 1, None).unwrap(), "all");
+        pool.release((JobId([1; 16]), 1));
         assert_eq!(reserve(pool, 2, Some((60, 2, "l4"))).unwrap(), "ac");
         assert_eq!(reserve(pool, 3, None).unwrap(), "b");
         assert_eq!([reserve(pool, 4, Some((0, 1, "l4"))), reserve(pool, 4, Some((41, 0, "")))], [None, None]);
@@ -152,6 +169,18 @@ mod tests {
         assert_eq!(reserve(pool, 6, None), None, "it needs a card, and all are reserved");
         pool.release((JobId([2; 16]), 1));
         assert_eq!(reserve(pool, 7, Some((60, 1, ""))).unwrap(), "a");
+    }
+
+    #[test]
+    fn an_attempt_gets_the_gpu_with_the_fewest_attempts() {
+        for (sells_gpus, expected) in [(true, ["a", "b", "c", "c", "a"]), (false, ["all", "b", "ca", "ca", "a"])] {
+            let pool = &mut ResourcePool { sells_gpus, ..ResourcePool::new(&Capabilities::default(), &gpus()) };
+            let one = Some((0, 1, ""));
+            let mut given = vec![reserve(pool, 1, None), reserve(pool, 2, one), reserve(pool, 3, None)];
+            pool.release((JobId([3; 16]), 1));
+            given.extend([reserve(pool, 4, None), reserve(pool, 5, one)]);
+            assert_eq!(given, expected.map(|cards| Some(cards.to_owned())));
+        }
     }
 
     #[test]
