@@ -44,7 +44,6 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Once;
-use std::time::Duration;
 
 use ciro_blobs::archive;
 use nix::sys::stat::{Mode, umask};
@@ -69,9 +68,6 @@ use crate::uploads::upload::{self, Content};
 
 /// As for `docker run` and `timeout`.
 const FAILED: u8 = 125;
-
-/// Between the tries to reach a cluster that is away.
-const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
 
 /// The job type of a worker that offers its own shell. Its command gets `{input}`, `{files}` and `{outputs}`.
 pub(super) const JOB_TYPE: &str = "ciro_sh";
@@ -180,7 +176,7 @@ async fn outlast_outage(id: &str, step: impl AsyncFn() -> Result<Value, Failure>
             }),
             done => return done,
         }
-        tokio::time::sleep(OUTAGE_PAUSE).await;
+        tokio::time::sleep(wait::OUTAGE_PAUSE).await;
     }
 }
 

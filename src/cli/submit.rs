@@ -22,7 +22,6 @@ mod update;
 pub(crate) mod wasm;
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use ciro_submission::spec_file;
 use serde_json::{Map, Value, json};
@@ -65,9 +64,10 @@ pub struct Args {
     /// Wait until every job has ended; exit code 5 unless all completed
     #[arg(long, short)]
     wait: bool,
-    /// Maximum time to wait, such as 90s or 2h; exit code 6 after that
-    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds, default_value_t = 300)]
-    wait_timeout: u64,
+    /// Maximum time to wait, such as 90s or 2h; exit code 6 after that, or 3 if no node answers. By default 300 s,
+    /// and --patience in an outage
+    #[arg(long, value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
+    wait_timeout: Option<u64>,
 }
 
 /// The options that describe a job.
@@ -374,7 +374,7 @@ fn read_spec(path: &Path) -> Result<Map<String, Value>, Failure> {
 }
 
 pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Failure> {
-    let limit = || wait::Limit::new(Duration::from_secs(args.wait_timeout));
+    let limit = || wait::Limit::of_option(args.wait_timeout);
     let then = async |outcomes| if args.wait { wait_each(client, outcomes, limit()).await } else { outcomes };
     let mut spec = args.job.spec(args.job.earlier(client).await?)?;
     let sources = args.job.inputs(&mut spec, client).await?;

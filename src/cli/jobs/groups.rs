@@ -174,11 +174,21 @@ async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
     Ok(client.call(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await?.body)
 }
 
-pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
-    let listed = match (jobs.tag(), jobs.group()) {
+/// The selected jobs, except those that are named by their ids.
+async fn members(client: &Client, jobs: &Selection, remote: &Remote) -> Result<Vec<Value>, Failure> {
+    Ok(match (jobs.tag(), jobs.group()) {
         (Some(tag), _) => Batch::read(client, tag, Fields::of(remote)).await?.whole(client).await?.members,
         (None, Some(group)) => all_of(client, group, remote).await?,
         (None, None) => vec![],
+    })
+}
+
+pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remote) -> Result<(), Failure> {
+    let listed = loop {
+        match members(client, jobs, remote).await {
+            Ok(listed) => break listed,
+            Err(failure) => limit.outlast(failure).await?,
+        }
     };
     let (mut ended, unfinished): (Vec<Value>, Vec<Value>) = listed.into_iter().partition(is_final);
     let waiting = unfinished.iter().map(|job| (output::cell(&job["id"]), job["submitted_index"].as_u64()));

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use super::groups::{self, Change, Selection};
 use super::job_filters::{self, Filters};
@@ -83,9 +82,10 @@ pub enum Command {
     Wait {
         #[command(flatten)]
         jobs: Selection,
-        /// Maximum time to wait, such as 90s or 2h; exit code 6 after that
-        #[arg(long = "wait-timeout", alias = "timeout", value_name = "DURATION", value_parser = crate::terminal::typed::seconds, default_value_t = 300)]
-        timeout: u64,
+        /// Maximum time to wait, such as 90s or 2h; exit code 6 after that, or 3 if no node answers. By default 300 s,
+        /// and --patience in an outage
+        #[arg(long = "wait-timeout", alias = "timeout", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
+        timeout: Option<u64>,
     },
     /// Write a job's output unchanged, after comparing it with the digest that its worker signed
     Result {
@@ -217,9 +217,7 @@ pub async fn run(mut command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::List(args) => list(&client, args, remote).await,
         Command::Cancel(jobs) => groups::change(&client, &jobs, Change::Cancel, remote).await,
         Command::Retry(jobs) => groups::change(&client, &jobs, Change::Retry, remote).await,
-        Command::Wait { jobs, timeout } => {
-            groups::wait(&client, &jobs, Limit::new(Duration::from_secs(timeout)), remote).await
-        }
+        Command::Wait { jobs, timeout } => groups::wait(&client, &jobs, Limit::of_option(timeout), remote).await,
         Command::Result { jobs, output, output_dir, saved: true, given_up, raw, .. } => {
             let id = jobs.single().ok_or_else(|| Failure::usage("--saved takes the id of one job"))?;
             let (file, directory) = (output.as_deref(), output_dir.as_deref());

@@ -54,7 +54,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let limit = args.wait_timeout.map(|secs| Duration::from_secs(secs.min(u32::MAX.into())));
     let work = async {
         let (ended, result) = tokio::select! {
-            ended = follow(client, &id, &job, &end) => ended?,
+            ended = follow(client, &id, &job, &end, limit.is_some()) => ended?,
             never = say_progress(client, &id), if std::io::stderr().is_terminal() => match never {},
             never = wait::say_why_it_waits(client, Some(&id)) => match never {},
             () = tokio::time::sleep(limit.unwrap_or_default()), if limit.is_some() => {
@@ -91,7 +91,13 @@ fn check_destination(path: &Path) -> Result<(), Failure> {
 
 /// Shows the log, and returns the job when it has ended, with its result if that came unasked. A log that can not be
 /// shown does not fail the command.
-async fn follow(client: &Client, id: &str, job: &Value, end: &AwaitedEnd) -> Result<(Value, Value), Failure> {
+async fn follow(
+    client: &Client,
+    id: &str,
+    job: &Value,
+    end: &AwaitedEnd,
+    outlasts_outages: bool,
+) -> Result<(Value, Value), Failure> {
     // Standard output must be read separately if it may be the result.
     let merges = job["container"]["outputs"] == true;
     let log = Log { client, id, stream: None, merges, tail: None, follow: true, style: Style::Messages };
@@ -103,8 +109,10 @@ async fn follow(client: &Client, id: &str, job: &Value, end: &AwaitedEnd) -> Res
     let (mut job, result) = match client.end_in(end).await {
         Some(ended) => ended,
         None => {
-            let ended = wait::wait(client, id, job["submitted_index"].as_u64(), Limit::none()).await;
-            (ended.map_err(|failure| failure.hint(next_steps(id)))?, Value::Null)
+            let limit = Limit::none().outlasting_outages(outlasts_outages);
+            let ended = wait::wait(client, id, job["submitted_index"].as_u64(), limit).await;
+            let advice = format!("the job was not cancelled\n       {}", next_steps(id));
+            (ended.map_err(|failure| failure.hint(advice))?, Value::Null)
         }
     };
     super::checkpoint_warnings::warn(id, &job);

@@ -25,6 +25,12 @@ const WAIT_PER_REQUEST: Duration = Duration::from_secs(25);
 const EXPLAIN_FIRST: Duration = Duration::from_secs(2);
 const EXPLAIN_PAUSE_MAX: Duration = Duration::from_secs(10);
 
+/// The limit of a wait without `--wait-timeout`.
+const USUAL_LIMIT: Duration = Duration::from_secs(300);
+
+/// Pause after no node has answered for the client's whole patience.
+pub(crate) const OUTAGE_PAUSE: Duration = Duration::from_secs(1);
+
 /// Jobs that are waited for at a time.
 const AT_ONCE: usize = 32;
 
@@ -36,11 +42,23 @@ pub(crate) const STATES: &[&str] =
 pub(crate) struct Limit {
     total: Duration,
     give_up: Instant,
+    /// Otherwise an outage ends the wait after the client's patience.
+    outlasts_outages: bool,
 }
 
 impl Limit {
     pub(crate) fn new(total: Duration) -> Self {
-        Self { total, give_up: clock::instant() + total }
+        Self { total, give_up: clock::instant() + total, outlasts_outages: false }
+    }
+
+    /// The limit for the value of `--wait-timeout`. Only a time that the user has named also holds in an outage.
+    pub(crate) fn of_option(secs: Option<u64>) -> Self {
+        let total = secs.map_or(USUAL_LIMIT, |secs| Duration::from_secs(secs.min(u32::MAX.into())));
+        Self::new(total).outlasting_outages(secs.is_some())
+    }
+
+    pub(crate) fn outlasting_outages(self, outlasts_outages: bool) -> Self {
+        Self { outlasts_outages, ..self }
     }
 
     /// A limit that no command reaches.
@@ -50,6 +68,22 @@ impl Limit {
 
     fn left(self) -> Duration {
         self.give_up.saturating_duration_since(clock::instant())
+    }
+
+    /// Pauses if the wait continues after this failure, and says so once for each command. Otherwise returns it.
+    pub(crate) async fn outlast(self, failure: Failure) -> Result<(), Failure> {
+        static NOTICE: Once = Once::new();
+        if !self.outlasts_outages || failure.kind != Kind::Unreachable || self.left().is_zero() {
+            return Err(failure);
+        }
+        NOTICE.call_once(|| {
+            say(&format!(
+                "{}; jobs continue, and this command waits for the cluster until its --wait-timeout",
+                failure.message
+            ));
+        });
+        tokio::time::sleep(OUTAGE_PAUSE.min(self.left())).await;
+        Ok(())
     }
 }
 
@@ -68,8 +102,13 @@ pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Li
             Some(index) => call.query("min_index", index),
             None => call.query("consistency", "linearizable"),
         };
-        let answer = client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await;
-        let answer = answer.map_err(|failure| with_next_steps(failure, id))?;
+        let answer = match client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await {
+            Ok(answer) => answer,
+            Err(failure) => {
+                limit.outlast(with_next_steps(failure, id)).await?;
+                continue;
+            }
+        };
         super::checkpoint_warnings::warn(id, &answer.body);
         if is_final(&answer.body) {
             return Ok(answer.body);
@@ -84,15 +123,15 @@ pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Li
     }
 }
 
-/// An outage ends the wait, but not the job.
+/// An outage or the expiry of a token ends the wait, but not the job.
 fn with_next_steps(failure: Failure, id: &str) -> Failure {
-    if failure.kind != Kind::Unreachable {
+    if failure.kind != Kind::Unreachable && !failure.has_code("token_expired") {
         return failure;
     }
     let advice = failure.hint.as_ref().map(|hint| format!("{hint}\n       ")).unwrap_or_default();
     failure.hint(format!(
         "{advice}no job was cancelled: `ciro-coordinator job wait {id}` continues waiting, and `job cancel {id}` cancels \
-         it. Both also take --tag, and --patience 1h outlasts a longer outage"
+         it. Both also take --tag, and a wait with --wait-timeout 1h outlasts an outage of that length"
     ))
 }
 

@@ -162,16 +162,8 @@ pub(crate) async fn show_many(
         rows.iter_mut().for_each(|row| bill::show_owed_as_price(&mut row["job"]));
         output::list(&rows, &columns(waited, &rows))?;
     }
-    let failures: Vec<&Failure> = outcomes.iter().filter_map(|outcome| outcome.failure.as_ref()).collect();
-    if let Some(first) = failures.first() {
-        let message = format!(
-            "{} of {} had errors; the first: {}",
-            failures.len(),
-            counted(outcomes.len(), "job"),
-            first.message
-        );
-        let hint = if first.doubtful { Some(log.repeat()) } else { first.hint.clone() };
-        return Err(Failure { message, hint, ..(*first).clone() });
+    if let Some(failure) = failure_of(outcomes, log) {
+        return Err(failure);
     }
     let jobs: Vec<Value> = outcomes.iter().filter_map(|outcome| outcome.job.clone()).collect();
     if !waited {
@@ -180,6 +172,20 @@ pub(crate) async fn show_many(
     crate::money::batch_warnings::warn(&jobs, client).await;
     warn_of_unstored(client, &jobs).await;
     wait::judge(&jobs)
+}
+
+/// One error for all outcomes. A wait that has ended early is no error of its job.
+fn failure_of(outcomes: &[Outcome], log: &SubmissionLog) -> Option<Failure> {
+    let failures: Vec<&Failure> = outcomes.iter().filter_map(|outcome| outcome.failure.as_ref()).collect();
+    let first = *failures.first()?;
+    let count = format!("{} of {}", failures.len(), counted(outcomes.len(), "job"));
+    if outcomes.iter().all(|outcome| outcome.job.is_some()) && !first.has_code("unknown_job") {
+        let message = format!("stopped waiting for {count}, but accepted jobs continue; the first: {}", first.message);
+        return Some(Failure { message, ..first.clone() });
+    }
+    let message = format!("{count} had errors; the first: {}", first.message);
+    let hint = if first.doubtful { Some(log.repeat()) } else { first.hint.clone() };
+    Some(Failure { message, hint, ..first.clone() })
 }
 
 /// Without a wait, the table has only columns that can differ: errors, and the keys of jobs that may have been
@@ -221,6 +227,15 @@ mod tests {
             accepted.waited(Err(Failure::new(kind, "x")));
             assert_eq!(accepted.row()["job"], json!({ "id": "j", "state": word }), "the id is still shown");
         }
+    }
+
+    #[test]
+    fn a_wait_that_gives_up_says_that_the_jobs_continue() {
+        let mut accepted = outcome(Ok(json!({ "id": "j" })));
+        accepted.waited(Err(Failure::new(Kind::Unreachable, "away").hint("wait again").doubtful()));
+        let failure = failure_of(&[accepted], &SubmissionLog::of_update(1)).unwrap();
+        assert_eq!(failure.message, "stopped waiting for 1 of 1 job, but accepted jobs continue; the first: away");
+        assert_eq!((failure.code(), failure.hint.as_deref()), (3, Some("wait again")));
     }
 
     #[test]
