@@ -46,7 +46,7 @@ use self::need::decide;
 use self::rates::{Key, Rates};
 use super::problem::{Code, Problem};
 use super::shares::Holder;
-use super::{Api, catch_up};
+use super::{Api, catch_up, json_format};
 
 /// Reads of the newest state for tokens that this node does not know, per second.
 const UNKNOWN_TOKEN_READS: u32 = 10;
@@ -167,6 +167,13 @@ impl Authorized {
         Ok(())
     }
 
+    /// The doubted time, if the caller's token is valid by the log's time and not by that one.
+    fn expired_by_doubted_time(&self, state: &State) -> Option<Timestamp> {
+        let (doubted, shown) = self.doubted_time.zip(self.premises.shown)?;
+        let is_valid = |time| state.access().proved(shown, time).is_ok();
+        (is_valid(state.now()) && !is_valid(doubted)).then_some(doubted)
+    }
+
     /// Whether the caller may know of a job that was submitted so.
     pub fn finds(&self, state: &State, source: Source) -> bool {
         decide(state.access(), state.now(), Need::SeeJobs, self.caller.identity).is_ok_and(|scope| scope.finds(source))
@@ -265,6 +272,14 @@ async fn caller_of(
     }
     if let (Err(AccessError::TokenMissing), Err(malformed)) = (&allowed, parsed) {
         return Err(Problem::new(Code::TokenUnknown, malformed));
+    }
+    if allowed.is_err()
+        && let Some(time) = client.read(|state| caller.expired_by_doubted_time(state))
+    {
+        let time = json_format::time(time);
+        let detail =
+            format!("the node's clock has jumped to {time} and is in doubt: if it is right, the token has expired");
+        return Err(Problem::new(Code::Undecided, detail));
     }
     allowed?;
     if api.limits().access.is_cut_off(client, need, caller.caller.identity) {

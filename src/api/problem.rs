@@ -152,7 +152,7 @@ codes! {
     StorageFull 503 "storage_full" "There is no disk space for new jobs" "Nothing was changed. Free disk space on the nodes, then send the request again."
     NotCaughtUp 503 "not_caught_up" "This node has not caught up" "Send the request again, or use another node."
     CutOff 503 "cut_off" "This node is cut off from its cluster" "Use another node. Tokens may have been revoked meanwhile."
-    Undecided 503 "undecided" "This node has not joined its cluster yet" "Send the request again, or use another node."
+    Undecided 503 "undecided" "This node cannot check access yet" "Send the request again, or use another node."
     TooStale 503 "too_stale" "This node's state is too old" "Send the request again, or use another node."
     NotReady 503 "not_ready" "This node is not ready" "The node is catching up or has no leader. Use another node."
     Stopping 503 "stopping" "This node is shutting down" "Send the request to another node."

@@ -56,7 +56,9 @@ async fn a_short_start_a_month_ahead_changes_nothing(nodes: usize) {
             refused.body["detail"].as_str()?.contains("writes wait").then_some(())
         })
         .await;
-        assert_eq!(for_a_day.get(node, "/jobs").await.unwrap().code(), "token_expired");
+        let doubted = for_a_day.get(node, "/jobs").await.unwrap();
+        assert_eq!((doubted.status, doubted.code()), (503, "undecided"));
+        assert!(doubted.body["detail"].as_str().unwrap().contains("clock"), "{doubted:?}");
     }
 
     cluster.restart_with_clocks(0).await;
