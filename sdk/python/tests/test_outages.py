@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import socket
 import subprocess
 import threading
 import time
@@ -127,6 +128,28 @@ def test_a_line_of_ciro_sh_outlasts_an_outage_and_job_wait_names_its_job(link, c
             link.is_down = False
     assert (shell.returncode, Path("out").read_text()) == (0, "ok\n")
     assert f"job wait {job['id']}" in said
+
+
+def test_a_wait_outlasts_an_outage_until_its_timeout(link, ciro, cli, tmp_path):
+    (job,) = ciro.map("nobody", [""], tags=[tmp_path.name])
+    link.cut()
+    cli("--patience", "0", "job", "wait", job.id, "--wait-timeout", "1", node=link.url, code=3)
+    program = [Path(os.environ["CIRO_BIN_DIR"], "ciro-coordinator"), "--node", link.url, "--patience", "0"]
+    command = [*program, "job", "wait", "--tag", tmp_path.name, "--wait-timeout", "2m"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as waiting:
+        said = waiting.stderr.readline()
+        job.cancel()
+        link.is_down = False
+        assert "waits for the cluster" in said and "waits for the cluster" not in waiting.stderr.read()
+    assert waiting.returncode == 5
+
+
+def test_an_unreachable_node_is_described_without_python_objects():
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        with Client(f"https://127.0.0.1:{unused.getsockname()[1]}", patience=0) as ciro:
+            with pytest.raises(Unreachable, match=r"Cannot connect to host [\d.:]+ \[Connect call failed"):
+                ciro.submit("noop")
 
 
 @pytest.fixture

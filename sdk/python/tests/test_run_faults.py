@@ -59,6 +59,7 @@ def test_a_resumable_run_continues_by_itself_and_says_so(user):
     assert run.shown().count("from epoch 0") == 1 and "continues from its last save" in run.shown()
     assert "that was attempt 2" in run.shown()
     assert (user.directory() / "ciro-output.log").read_text().count("from epoch") == 2
+    assert f"this is attempt 2; after `ciro fetch {user.name}`, ciro-output.log" in user("logs").stderr
 
 
 def test_a_run_that_has_saved_nothing_starts_again_for_free(user):

@@ -18,6 +18,7 @@ import json
 import logging
 import os
 import random
+import re
 import time
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
@@ -159,7 +160,7 @@ class Transport:
                     continue
                 if isinstance(broken, aiohttp.ClientConnectorCertificateError | VerificationError):
                     raise _distrust(node, broken) from None
-                raise Unreachable("unreachable", f"{node.url}: {str(broken) or 'no answer'}") from None
+                raise Unreachable("unreachable", _describe(node, broken)) from None
             if response.status == 401:
                 node.renew_token()
             if node.token != token and body is None:
@@ -206,7 +207,7 @@ class Transport:
         except aiohttp.ClientConnectorCertificateError as wrong:
             raise _distrust(node, wrong) from None
         except BROKEN as broken:
-            raise Unreachable("unreachable", f"{node.url}: {str(broken) or 'no answer'}") from None
+            raise Unreachable("unreachable", _describe(node, broken)) from None
 
     def _give_up(self, node: Node) -> None:
         if self._members:
@@ -291,7 +292,7 @@ class Transport:
             except BROKEN as broken:
                 self._check_open()
                 advice = f"Check the network. {MOVED}" if self._members else _advice(node)
-                error = Unreachable("unreachable", f"{node.url}: {broken or 'no answer'}", advice)
+                error = Unreachable("unreachable", _describe(node, broken), advice)
                 if not repeats_breaks:
                     raise error from None
             if error.code in NO_ROOM:
@@ -414,6 +415,12 @@ def _distrust(node: Node, wrong: aiohttp.ClientConnectorCertificateError | Verif
         return wrong
     hint = "Use an invitation, name the CA in SSL_CERT_FILE, or the node as https://PEER_ID@HOST:PORT."
     return VerificationError("untrusted_node", f"{node.url}: {wrong.certificate_error}", hint)
+
+
+def _describe(node: Node, broken: Exception) -> str:
+    """Leaves out the TLS settings, which aiohttp shows as a Python object."""
+    reason = re.sub(r" ssl:(<.*?>|\w+)", "", str(broken))
+    return f"{node.url}: {reason or 'no answer'}"
 
 
 def _advice(node: Node) -> str:

@@ -23,6 +23,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     async with connected() as transport:
         run = await chosen_run(transport, arguments.name)
+        if run.attempt > 1:
+            say(f"this is attempt {run.attempt}; after `ciro fetch {run.name}`, {LOG} has the saved earlier output")
         if arguments.follow and not run.has_ended:
             run = await Follower(transport, run).until_end()
         else:

@@ -20,7 +20,9 @@ from .screen import Output, is_same_place, say, size_text
 T = TypeVar("T")
 
 _POLL_SECS = 2
-# After a connection has failed for the transport's whole patience.
+# An outage is reported after this time, which an election does not reach.
+_QUIET_SECS = 10
+# After a connection has failed for a request's whole patience.
 _PAUSE_SECS = 5
 _NO_LOG = ("no_log", "log_unreachable", "unknown_attempt")
 _STEPS = ("this job is next", "to make room")
@@ -60,7 +62,8 @@ class Follower:
         return self.run
 
     async def _refresh(self, **query: str | int) -> None:
-        self.run = await self._patiently(lambda: read(self._transport, self.run.id, **query))
+        path = f"/jobs/{self.run.id}"
+        self.run = Run(await self._patiently(lambda: self._transport.call("GET", path, query, patience=_QUIET_SECS)))
         self._is_cut_off = False
 
     async def _patiently(self, call: Callable[[], Awaitable[T]]) -> T:
