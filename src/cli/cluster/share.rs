@@ -64,11 +64,21 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Public => (visibility(true), show_visibility),
         Command::Private => (visibility(false), show_visibility),
     };
-    let answer = remote.client()?.call(&call).await.map_err(|failure| match failure.has_code("unknown_route") {
+    let client = remote.client()?;
+    let answer = client.call(&call).await.map_err(|failure| match failure.has_code("unknown_route") {
         true => failure.hint("shares need nodes of version 0.7.0"),
         false => failure,
     })?;
+    warn_if_limits_can_be_avoided(&answer.body, &client).await;
     if remote.json { output::json(&answer.body) } else { show(&answer.body) }
+}
+
+async fn warn_if_limits_can_be_avoided(shares: &Value, client: &Client) {
+    let of_clients = shares["clients"].as_array().into_iter().flatten().map(|share| &share["limit"]);
+    let has_limits = of_clients.chain([&shares["default_limit"]]).any(|parts| limit(parts).is_some());
+    if has_limits && client.call(&Call::get("/access/me")).await.is_ok_and(|me| me.body["required"] == false) {
+        say("warning: the cluster also takes jobs without a token, which have no limit: run `access require`");
+    }
 }
 
 pub fn visibility(is_public: bool) -> Call {

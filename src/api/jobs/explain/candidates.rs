@@ -248,6 +248,6 @@ fn is_present(state: WorkerState) -> bool {
 
 /// The requirement that a worker misses if it already has a run of the job.
 fn has_run() -> MisfitBody {
-    let (wanted, offered) = ("a worker without a run of this job".to_owned(), "it has one".to_owned());
+    let (wanted, offered) = ("a worker without a run of this job".to_owned(), "one".to_owned());
     MisfitBody { requirement: "redundancy", wanted, offered }
 }
