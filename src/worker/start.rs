@@ -305,6 +305,8 @@ async fn open(
     let follow = moving::follow(coordinators.clone(), settings.hosts.clone(), moves, mesh.0.clone());
     tasks.spawn_until_stopped("hosts", follow);
     let (stores, gauge) = (open_stores(&settings, tasks)?, Gauge::new(directory));
+    let last_saves = stores.checkpoints.last_saves();
+    last_saves.iter().for_each(|last_save| outbox.hold(last_save.key));
     let (detected, gpus) = watch::channel(settings.gpus.clone());
     let [own, resting] = [(); 2].map(|()| Arc::clone(&monitor));
     let watch = gpu::watch(detected, gauge.clone(), tasks.clone(), move |id| own.has_card(id), move || resting.rests());
@@ -321,7 +323,12 @@ async fn open(
         gauge,
         gpus,
     };
-    Ok(resources.start(settings, mesh, tasks))
+    let worker = resources.start(settings, mesh, tasks);
+    for last_save in last_saves {
+        let runner = Arc::clone(&worker.agent.parts.attempt_runner);
+        tasks.spawn_until_stopped("last save", async move { runner.deliver(last_save).await });
+    }
+    Ok(worker)
 }
 
 /// What a worker opens before its tasks start.

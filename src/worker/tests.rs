@@ -3,6 +3,7 @@
 mod admission;
 mod coordinator;
 mod freight;
+mod last_save;
 mod preemption;
 mod stopping;
 

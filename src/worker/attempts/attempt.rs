@@ -21,7 +21,7 @@ use super::running_attempts::{Cause, Key};
 use super::slots::{Claim, Slot, Slots, Turn};
 use crate::cluster::outbox::Outbox;
 use crate::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, InputSource, OutputPolicy};
-use crate::files::checkpoints::Checkpoints;
+use crate::files::checkpoints::{Checkpoints, LastSave};
 use crate::files::inputs::{self, Inputs};
 use crate::files::job_logs::JobLogs;
 use crate::files::shared_files::SharedFiles;
@@ -122,11 +122,7 @@ impl AttemptRunner {
         let is_result = self.executor.takes_result_from_stdout(&work);
         let has_calls = work.extras.shared.iter().any(|item| item.name == FUNCTION_FILE);
         let outage_time = Arc::clone(&work.extras.outage_time);
-        let ended = tokio::select! {
-            biased;
-            ended = self.logs.record(key, &log, is_result, self.execute(work, stop)) => ended,
-            never = outage_time.count(|| self.checkpoints.coordinators.is_cut_off()) => match never {},
-        };
+        let (ended, last_save) = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
         let ended = self.output_policy.store_output(ended).await;
         let ended = self.unless_stopped(ended).await;
         let took = outage_time.subtract_from(started.elapsed());
@@ -156,8 +152,24 @@ impl AttemptRunner {
                 self.hand_in(report, turn, may_repeat).await;
             }
         };
-        tokio::join!(report, self.logs.end(key, &log, is_result));
+        if let Some(last_save) = last_save {
+            self.outbox.hold(key);
+            report.await;
+            self.outbox.save().await;
+            Box::pin(self.deliver(*last_save)).await;
+            self.logs.end(key, &log, is_result).await;
+        } else {
+            tokio::join!(report, self.logs.end(key, &log, is_result));
+        }
         done
+    }
+
+    /// Delivers a last save, and then releases the report of its attempt.
+    pub async fn deliver(&self, last_save: LastSave) {
+        let key = last_save.key;
+        if self.checkpoints.deliver(last_save, &self.output_policy.blobs).await {
+            self.outbox.release(key);
+        }
     }
 
     /// Within a batch, reports share a sync. A crash before it repeats their jobs, so each must have another attempt.
@@ -187,14 +199,21 @@ impl AttemptRunner {
     }
 
     /// Fetches the files of the job, then runs it.
-    async fn execute(&self, mut work: Attempt, mut stop: oneshot::Receiver<Cause>) -> AttemptResult {
-        let began = clock::instant();
-        let prepared = unless_ended(self.prepare_within_room(&mut work), &mut stop).await;
-        work.extras.outage_time.set_program_running(true);
+    async fn execute(
+        &self,
+        mut work: Attempt,
+        mut stop: oneshot::Receiver<Cause>,
+    ) -> (AttemptResult, Option<Box<LastSave>>) {
+        let (began, outage_time) = (clock::instant(), Arc::clone(&work.extras.outage_time));
+        let prepared = tokio::select! {
+            biased;
+            prepared = unless_ended(self.prepare_within_room(&mut work), &mut stop) => prepared,
+            never = outage_time.count(|| self.checkpoints.coordinators.is_cut_off()) => match never {},
+        };
         match prepared {
             Ok(()) if work.extras.save_every.is_some() => Box::pin(self.run_and_save(&work, stop, began)).await,
-            Ok(()) => self.executor.run(&work, stop).await,
-            Err(ended) => ended,
+            Ok(()) => (self.executor.run(&work, stop).await, None),
+            Err(ended) => (ended, None),
         }
     }
 
@@ -204,20 +223,21 @@ impl AttemptRunner {
         work: &Attempt,
         stop: oneshot::Receiver<Cause>,
         began: std::time::Instant,
-    ) -> AttemptResult {
+    ) -> (AttemptResult, Option<Box<LastSave>>) {
         let (mut saving, needless) = (work.clone(), CancellationToken::new());
-        let packed = self.checkpoints.prepare(&mut saving, began, self.executor.outputs_max(&work.kind));
+        let backlog = self.checkpoints.prepare(&mut saving, began, self.executor.outputs_max(&work.kind));
+        let has_final = Arc::clone(&backlog.has_final);
         let run = async {
             let work = saving;
             let ended = self.executor.run(&work, stop).await;
-            let has_final = work.extras.checkpoints_to.as_ref().is_some_and(|to| to.has_final.load(Ordering::Relaxed));
-            if !matches!(ended, AttemptResult::Failed(_)) && !has_final {
+            if !matches!(ended, AttemptResult::Failed(_)) && !has_final.load(Ordering::Relaxed) {
                 needless.cancel();
             }
             ended
         };
-        let store = self.checkpoints.store_all(work, packed, &self.output_policy.blobs);
-        tokio::join!(run, needless.run_until_cancelled(store)).0
+        let store = self.checkpoints.store_all(work, backlog, &self.output_policy.blobs);
+        let (ended, last_save) = tokio::join!(run, needless.run_until_cancelled(store));
+        (ended, last_save.flatten().map(Box::new))
     }
 
     /// The files of kept processes give way to those of the job.

@@ -67,6 +67,8 @@ struct Pending {
     by_key: HashMap<Key, u64>,
     /// The reports that wait for [`Outbox::save`]. They are not picked before.
     unsaved: BTreeMap<Key, Report>,
+    /// The attempts whose reports are not picked.
+    held: HashSet<Key>,
     bytes: usize,
     next: u64,
     #[cfg(test)]
@@ -136,6 +138,16 @@ impl Outbox {
         }
     }
 
+    /// Keeps an attempt's report from being picked until [`Self::release`], or the end of the process.
+    pub fn hold(&self, key: Key) {
+        self.lock().held.insert(key);
+    }
+
+    pub fn release(&self, key: Key) {
+        self.lock().held.remove(&key);
+        self.changed.notify_one();
+    }
+
     /// The oldest reports: at most `reports_max` reports and `bytes_max` bytes, but at least one report.
     pub fn pick(&self, reports_max: usize, bytes_max: usize) -> Vec<Report> {
         let pending = self.lock();
@@ -145,7 +157,10 @@ impl Outbox {
             bytes += report.encoded_len();
             first || bytes <= bytes_max
         };
-        pending.reports.values().take(reports_max).take_while(fits).cloned().collect()
+        let is_free = |report: &&Report| {
+            wire::parse_attempt(report.attempt.as_ref()).is_none_or(|key| !pending.held.contains(&key))
+        };
+        pending.reports.values().filter(is_free).take(reports_max).take_while(fits).cloned().collect()
     }
 
     /// Removes reports that a coordinator has acknowledged.

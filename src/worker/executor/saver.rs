@@ -157,7 +157,7 @@ impl<'a> Saver<'a> {
         };
         requested.inspect(|requested| requested.set_running(false));
         entrance.inspect(|entrance| entrance.close());
-        self.work.extras.outage_time.set_program_running(false);
+        self.work.extras.outage_time.note_program_end(clock::instant());
         end
     }
 
@@ -304,7 +304,10 @@ impl<'a> Saver<'a> {
             self.work.extras.checkpoints_to.iter().for_each(|to| to.has_final.store(true, Ordering::Relaxed));
             self.until_copied().await;
             self.save_now(BTreeSet::new(), Occasion::Final).await;
-            self.until_copied().await;
+            // A run's result is small, and must be on the disk if this save has to wait.
+            if !self.work.extras.is_run {
+                self.until_copied().await;
+            }
         }
     }
 

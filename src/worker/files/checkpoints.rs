@@ -1,9 +1,11 @@
 //! Gets the checkpoints of attempts into the cluster. [`crate::executor`] packs them.
 //!
 //! An attempt stores its checkpoints one after the other. Coordinators can read one only while it is being stored.
-//! If the last one of a run fails, it is written among the worker's outputs, where its client can get it.
+//! The last one of a run is not lost if that fails: see [`last_save`].
 //!
-//! Invariant: the directory `checkpoints` has files only while an attempt saves, or fetches a split checkpoint.
+//! Invariant: the directory `checkpoints` has files only while a save is under way, or a split checkpoint is fetched.
+
+mod last_save;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,7 +19,7 @@ use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, SaveCheckpoint, file_request};
-use ciro_blobs::blob_store::{self, BlobStore, Missing};
+use ciro_blobs::blob_store::{BlobStore, Missing};
 use ciro_blobs::checkpoint::Packed;
 use ciro_domain::Digest;
 use ciro_domain::checkpoints::ATTEMPT_ENDED;
@@ -27,6 +29,9 @@ use ciro_mesh::Lane;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+pub(crate) use self::last_save::LastSave;
+use self::last_save::keep;
+use crate::attempts::outage_time::OutageTime;
 use crate::cluster::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
 use crate::executor::{Attempt, Checkpoint, Destination, Occasion, Outcome, Saved};
 use crate::owner::status::Unsaved;
@@ -38,8 +43,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 const NOTICE_FAILURES_MAX: u32 = 4;
 /// Saves that can wait for their turn: that of an interval, and those before and after a stop.
 const WAITING_MAX: usize = 3;
-
-const READ_BYTES: u64 = 1 << 20;
 
 const STAGE: &str = "stage";
 
@@ -54,15 +57,22 @@ pub(crate) struct Store {
 
 #[derive(Debug)]
 struct Offer {
-    archive: Arc<Packed>,
+    archive: Archive,
     file: FileRef,
     parts: Vec<FileRef>,
     /// The place of each part in the archive, or of the whole if there are none.
     places: BTreeMap<Digest, Range<u64>>,
 }
 
+#[derive(Clone, Debug)]
+enum Archive {
+    Staged(Arc<Packed>),
+    /// It is one file in this store.
+    Kept(BlobStore),
+}
+
 impl Store {
-    /// The attempts of an earlier process have ended, so its checkpoints are removed. Blocks.
+    /// The attempts of an earlier process have ended, so its checkpoints are removed, except last saves. Blocks.
     pub fn open(directory: &Path) -> io::Result<Self> {
         let fetched = BlobStore::open(directory, u64::MAX, Duration::MAX)?;
         fetched.digests().iter().for_each(|digest| fetched.discard(digest));
@@ -80,18 +90,26 @@ impl Store {
         let (place, offer) = found.ok_or(Missing::Gone)?;
         let start = place.start.saturating_add(offset);
         let end = start.checked_add(length.into()).filter(|end| *end <= place.end).ok_or(Missing::Range)?;
-        let read = Tasks::new().spawn_blocking(move || offer.archive.read(start..end)).await;
+        let archive = match offer.archive.clone() {
+            Archive::Staged(archive) => archive,
+            Archive::Kept(outputs) => return outputs.read(&offer.file.sha256, start, length).await,
+        };
+        let read = Tasks::new().spawn_blocking(move || archive.read(start..end)).await;
         Ok(read.map_err(io::Error::other)??.into())
     }
 
-    /// Coordinators can read the archive until the offer is dropped.
     async fn offer(&self, archive: Arc<Packed>, file_max: Option<u64>) -> Result<Arc<Offer>, String> {
         let offer = Tasks::new().spawn_blocking(move || Offer::of(archive, file_max)).await;
-        let offer = Arc::new(offer.map_err(|error| error.to_string())??);
+        Ok(self.publish(offer.map_err(|error| error.to_string())??))
+    }
+
+    /// Coordinators can read the archive until the offer is dropped.
+    fn publish(&self, offer: Offer) -> Arc<Offer> {
+        let offer = Arc::new(offer);
         let mut offers = self.offers.lock();
         offers.retain(|known| known.strong_count() > 0);
         offers.push(Arc::downgrade(&offer));
-        Ok(offer)
+        offer
     }
 }
 
@@ -108,7 +126,7 @@ impl Offer {
             archive.digests(&places).map_err(|error| format!("the worker's disk has failed: {error}"))?;
         let files = if parts.is_empty() { std::slice::from_ref(&file) } else { &parts };
         let places = files.iter().map(|file| file.sha256).zip(places).collect();
-        Ok(Self { archive, file, parts, places })
+        Ok(Self { archive: Archive::Staged(archive), file, parts, places })
     }
 }
 
@@ -122,6 +140,31 @@ pub(crate) struct Checkpoints {
     /// Each attempt that may still save has a clone.
     attempts: Arc<()>,
     pub unsaved: Mutex<Unsaved>,
+}
+
+/// The saves of one attempt that have not begun.
+pub(crate) struct Backlog {
+    queue: mpsc::Receiver<Saved>,
+    pub has_final: Arc<AtomicBool>,
+}
+
+impl Backlog {
+    /// Whether a request that has failed would keep a run's newest files from becoming durable.
+    fn is_pressing(&self, work: &Attempt, occasion: Occasion) -> bool {
+        let awaits_final = occasion != Occasion::Final && self.has_final.load(Ordering::Relaxed);
+        work.extras.is_run && (awaits_final || !self.queue.is_empty() || self.queue.is_closed())
+    }
+
+    /// Whether the attempt's result is known, and no save follows.
+    fn has_ended(&self) -> bool {
+        self.queue.is_closed() && self.queue.is_empty()
+    }
+}
+
+#[derive(PartialEq, Eq)]
+enum Asked {
+    Accepted,
+    Interrupted,
 }
 
 /// The saves of one attempt so far.
@@ -161,7 +204,7 @@ impl Checkpoints {
     }
 
     /// Lets an attempt save up to `max_bytes`, and tells its client how it starts.
-    pub fn prepare(&self, work: &mut Attempt, began: Instant, max_bytes: u64) -> mpsc::Receiver<Saved> {
+    pub fn prepare(&self, work: &mut Attempt, began: Instant, max_bytes: u64) -> Backlog {
         work.extras.checkpoint_notes.iter().for_each(|note| work.tell(note));
         if let Some(file) = work.extras.checkpoint {
             work.tell(&format!("attempt {} continues from a checkpoint of {} bytes", work.key.1, file.size));
@@ -172,17 +215,19 @@ impl Checkpoints {
         }
         let (queue, saved) = mpsc::channel(WAITING_MAX);
         let stage = self.store.directory.join(format!("{}-{}.{STAGE}", work.key.0, work.key.1));
-        work.extras.checkpoints_to = Some(Destination { queue, began, stage, max_bytes, has_final: Arc::default() });
-        saved
+        let backlog = Backlog { queue: saved, has_final: Arc::default() };
+        let has_final = Arc::clone(&backlog.has_final);
+        work.extras.checkpoints_to = Some(Destination { queue, began, stage, max_bytes, has_final });
+        backlog
     }
 
-    /// Stores the checkpoints of an attempt until their sender is dropped.
-    pub async fn store_all(&self, work: &Attempt, mut queue: mpsc::Receiver<Saved>, outputs: &BlobStore) {
+    /// Stores the checkpoints of an attempt until their sender is dropped. Returns what is left to [deliver](Self::deliver).
+    pub async fn store_all(&self, work: &Attempt, mut backlog: Backlog, outputs: &BlobStore) -> Option<LastSave> {
         let _active = Arc::clone(&self.attempts);
         let mut progress = Progress { file: work.extras.checkpoint, ..Progress::default() };
         // The archive of a run stays until the next save, since none may follow.
         let (mut last_failure, mut unstored) = (None, None);
-        while let Some(saved) = queue.recv().await {
+        while let Some(saved) = backlog.queue.recv().await {
             let number = progress.number + 1;
             let stored = match saved {
                 Saved::Checkpoint(checkpoint) if progress.is_too_often(work, &checkpoint) => {
@@ -195,7 +240,11 @@ impl Checkpoints {
                     Ok(())
                 }
                 Saved::Checkpoint(checkpoint) => {
-                    let stored = self.store(work, &checkpoint, &mut progress).await;
+                    let stored = match self.store(work, &checkpoint, &mut progress, &backlog, outputs).await {
+                        Ok(Some(save)) => return Some(self.postpone(work, save).await),
+                        Ok(None) => Ok(()),
+                        Err(why) => Err(why),
+                    };
                     unstored = (stored.is_err() && work.extras.is_run).then_some(checkpoint.archive);
                     // The saver may have stopped waiting.
                     let _ = checkpoint.done.send(if stored.is_ok() { Outcome::Stored } else { Outcome::Failed });
@@ -209,39 +258,40 @@ impl Checkpoints {
             last_failure = stored.err();
             if let Some(why) = &last_failure {
                 progress.number = number;
-                self.report_failure(work, number, why).await;
+                self.report_failure(work, number, why, &backlog).await;
             }
         }
-        let Some(why) = last_failure else { return };
+        let why = last_failure?;
+        self.count_unsaved(work, &why);
         // After the end of its attempt, no job would name the archive.
-        if work.extras.is_run && !why.contains(ATTEMPT_ENDED) {
-            self.report_last_failure(work, progress.number, &why, unstored, outputs).await;
+        if !work.extras.is_run || why.contains(ATTEMPT_ENDED) {
+            return None;
         }
-        let mut unsaved = self.unsaved.lock();
-        *unsaved = Unsaved { attempts: unsaved.attempts + 1, last_cause: text(work, &why) };
-    }
-
-    async fn report_last_failure(
-        &self,
-        work: &Attempt,
-        number: u32,
-        why: &str,
-        archive: Option<Arc<Packed>>,
-        outputs: &BlobStore,
-    ) {
-        let mut notice = SaveCheckpoint { failure: text(work, why), is_last: true, ..request(work, number) };
-        if let Some(archive) = archive.filter(|archive| !archive.is_empty()) {
-            match keep(archive, outputs).await {
+        let mut notice = SaveCheckpoint { failure: text(work, &why), is_last: true, ..request(work, progress.number) };
+        if let Some(archive) = unstored.filter(|archive| !archive.is_empty()) {
+            match keep(&archive, outputs).await {
                 Ok(file) => notice.kept = Some(wire::file_to_proto(file)),
                 Err(error) => work.tell(&format!("the worker cannot keep the last checkpoint either: {error}")),
             }
         }
-        if let Err(why) = self.ask(notice, FAILURES_MAX).await {
-            tracing::warn!(job = %work.key.0, attempt = work.key.1, why, "cannot report that the last save has failed");
-        }
+        Some(self.postpone(work, notice).await)
     }
 
-    async fn store(&self, work: &Attempt, checkpoint: &Checkpoint, progress: &mut Progress) -> Result<(), String> {
+    fn count_unsaved(&self, work: &Attempt, why: &str) {
+        let mut unsaved = self.unsaved.lock();
+        *unsaved = Unsaved { attempts: unsaved.attempts + 1, last_cause: text(work, why) };
+    }
+
+    /// After a failed try, a run's save gives way to a later one. Its last save is then written to `outputs`, and the
+    /// request is returned.
+    async fn store(
+        &self,
+        work: &Attempt,
+        checkpoint: &Checkpoint,
+        progress: &mut Progress,
+        backlog: &Backlog,
+        outputs: &BlobStore,
+    ) -> Result<Option<SaveCheckpoint>, String> {
         let Checkpoint { ref archive, used, ref left_out, occasion, .. } = *checkpoint;
         let is_final = occasion == Occasion::Final;
         let (left_out, stamp) = (text(work, &names(left_out)), archive.stamp());
@@ -254,7 +304,7 @@ impl Checkpoints {
         if archive.is_empty() && !left_out.is_empty() {
             return Err(format!("the job has only {left_out}; close a file, or open it to append"));
         } else if archive.is_empty() || (progress.stamp == Some(stamp) && !is_final) {
-            return Ok(());
+            return Ok(None);
         }
         let file_max = work.extras.file_max_bytes;
         let is_cut = work.extras.takes_small_parts || (work.extras.takes_parts && archive.size() > file_max);
@@ -269,38 +319,58 @@ impl Checkpoints {
                 is_final,
                 ..request(work, progress.number)
             };
-            self.ask(save, FAILURES_MAX).await?;
+            let outage = &*work.extras.outage_time;
+            let gives_way = || backlog.is_pressing(work, occasion);
+            if self.ask(&save, FAILURES_MAX, Some(outage), gives_way).await? == Asked::Interrupted {
+                if !backlog.has_ended() {
+                    return Ok(None);
+                }
+                let began = clock::instant();
+                let kept = keep(archive, outputs).await;
+                outage.add(began, clock::instant());
+                if kept.is_ok() {
+                    return Ok(Some(save));
+                }
+                self.ask(&save, FAILURES_MAX, Some(outage), || false).await?;
+            }
             let ((job, attempt), number) = (work.key, progress.number);
             tracing::info!(%job, attempt, number, bytes = offer.file.size, parts = offer.parts.len(), "checkpoint stored");
         }
         (progress.stamp, progress.file) = (Some(stamp), Some(offer.file));
-        Ok(())
+        Ok(None)
     }
 
-    async fn report_failure(&self, work: &Attempt, number: u32, why: &str) {
-        let (job, attempt) = work.key;
-        tracing::warn!(%job, attempt, number, why = text(work, why), "checkpoint not stored");
-        work.tell(&format!("a checkpoint was not stored: {why}"));
+    async fn report_failure(&self, work: &Attempt, number: u32, why: &str, backlog: &Backlog) {
+        tell_failure(work, number, why);
         if work.extras.takes_parts {
+            let notice = SaveCheckpoint { failure: text(work, why), ..request(work, number) };
+            let gives_way = || backlog.is_pressing(work, Occasion::Usual);
             // The log has the cause in any case.
-            let _ = self
-                .ask(SaveCheckpoint { failure: text(work, why), ..request(work, number) }, NOTICE_FAILURES_MAX)
-                .await;
+            let _ = self.ask(&notice, NOTICE_FAILURES_MAX, Some(&work.extras.outage_time), gives_way).await;
         }
     }
 
     /// Stays with one coordinator while that copies. The coordinator limits the time without progress. An outage
     /// uses no tries unless the worker stops, since this save may be the only copy of finished work.
-    async fn ask(&self, save: SaveCheckpoint, failures_max: u32) -> Result<(), String> {
-        let request = wire::encode(&FileRequest { body: Some(file_request::Body::Save(save)) });
+    ///
+    /// The time of each failed try goes to `outage`, and then `gives_way` can end the tries.
+    async fn ask(
+        &self,
+        save: &SaveCheckpoint,
+        failures_max: u32,
+        outage: Option<&OutageTime>,
+        gives_way: impl Fn() -> bool,
+    ) -> Result<Asked, String> {
+        let request = wire::encode(&FileRequest { body: Some(file_request::Body::Save(save.clone())) });
         let mut why = "no coordinator has answered".to_owned();
         let mut failures = 0;
         while failures < failures_max {
+            let began = clock::instant();
             if let Some(node) = self.coordinators.next() {
                 let ask = || self.coordinators.mesh.request(node, Lane::Files, request.clone(), ANSWER_LIMIT);
                 while let Some(FileReply { code, detail, .. }) = ask().await.ok().and_then(wire::decode) {
                     match code.as_str() {
-                        "" => return Ok(()),
+                        "" => return Ok(Asked::Accepted),
                         "refused" => return Err(detail),
                         "copying" => tokio::time::sleep(PAUSE).await,
                         _ => {
@@ -313,24 +383,21 @@ impl Checkpoints {
             }
             failures += u32::from(!self.coordinators.is_cut_off() || self.is_stopping.load(Ordering::Relaxed));
             tokio::time::sleep(PAUSE).await;
+            if let Some(outage) = outage {
+                outage.add(began, clock::instant());
+            }
+            if gives_way() {
+                return Ok(Asked::Interrupted);
+            }
         }
         Err(why)
     }
 }
 
-/// Writes an archive among the worker's outputs.
-async fn keep(archive: Arc<Packed>, outputs: &BlobStore) -> Result<FileRef, blob_store::Error> {
-    // A write that must fail would first evict the outputs of other jobs.
-    if blob_store::footprint(archive.size()) > outputs.limit() {
-        return Err(blob_store::Error::Full(outputs.limit()));
-    }
-    let mut draft = outputs.draft().await?;
-    for (offset, length) in blob_store::parts(0..archive.size(), READ_BYTES) {
-        let archive = Arc::clone(&archive);
-        let read = Tasks::new().spawn_blocking(move || archive.read(offset..offset + u64::from(length))).await;
-        draft.write(&read.map_err(io::Error::other)??).await?;
-    }
-    draft.keep().await.map(|(sha256, size)| FileRef { sha256, size })
+fn tell_failure(work: &Attempt, number: u32, why: &str) {
+    let (job, attempt) = work.key;
+    tracing::warn!(%job, attempt, number, why = text(work, why), "checkpoint not stored");
+    work.tell(&format!("a checkpoint was not stored: {why}"));
 }
 
 fn request(work: &Attempt, number: u32) -> SaveCheckpoint {
@@ -343,7 +410,10 @@ fn names(paths: &[PathBuf]) -> String {
 
 /// A text for the cluster's log: without secrets, and within its limit.
 fn text(work: &Attempt, text: &str) -> String {
-    let mut text = work.extras.hide_secrets(text);
+    within_limit(work.extras.hide_secrets(text))
+}
+
+fn within_limit(mut text: String) -> String {
     if text.len() > TEXT_MAX {
         text.truncate(text.floor_char_boundary(TEXT_MAX - "…".len()));
         text.push('…');

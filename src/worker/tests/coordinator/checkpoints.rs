@@ -17,6 +17,7 @@ pub enum SaveTemper {
     #[default]
     Storing,
     Copying,
+    Failing,
     Refusing,
 }
 
@@ -70,6 +71,7 @@ pub(super) async fn answer(mesh: &Handle, worker: PeerId, body: Bytes, state: &M
             ""
         }
         SaveTemper::Copying => "copying",
+        SaveTemper::Failing => "failed",
         SaveTemper::Refusing => "refused",
     };
     wire::encode(&FileReply { code: code.to_owned(), ..FileReply::default() })
