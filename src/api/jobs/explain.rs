@@ -363,7 +363,8 @@ fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRoun
         Reason::WorkerSilent => glance.outage.clone().or_else(|| reasons::silent_worker(job, now))?,
         Reason::WaitingForRetry => {
             let at = json_format::time(job.next_attempt_at);
-            format!("attempt {} failed; the job is offered to workers again at {at}", job.attempt)
+            let cause = job.error.as_ref().map(|error| format!(" with {}", error.code)).unwrap_or_default();
+            format!("attempt {} failed{cause}; the job is offered to workers again at {at}", job.attempt)
         }
         Reason::Offered => about_offer,
     };
