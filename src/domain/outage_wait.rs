@@ -8,7 +8,7 @@
 //!
 //! * A wait follows from the state alone, so a change of leader neither ends nor extends it. The log does not depend on it.
 //! * No wait lasts longer than a day after the run's timeout.
-//! * If another worker has been online since before the run's worker went offline, there is only the grace.
+//! * If another worker has been online since before the run's worker went offline, the job is offered after the grace.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -43,9 +43,7 @@ impl OutageWaits {
     /// `None` if the run is not disconnected, has only its grace, or has waited long enough.
     pub fn of(&self, state: &State, job: &Job, run: &Run, now: Timestamp) -> Option<OutageWait> {
         let RunPhase::Disconnected(since) = run.phase() else { return None };
-        let started_at = run.award.started_at.filter(|_| job.waits_out_outages())?;
-        let limit = started_at.after_ms(job.spec.timeout_ms()).after_ms(AFTER_TIMEOUT_MS);
-        let limit = job.spec.deadline.map_or(limit, |deadline| deadline.min(limit));
+        let limit = job.outage_limit(run)?;
         let wait = match self.other_worker_since(state, job, since, now) {
             None => OutageWait { until: limit, has_other_worker: false },
             Some(online) if online <= since => return None,
@@ -88,6 +86,19 @@ impl Job {
     pub fn waits_out_outages(&self) -> bool {
         let is_checked = self.spec.check().is_some() || self.spec.check_of().is_some();
         !self.spec.is_streamed() && !is_checked && self.disconnect_grace_secs().is_none()
+    }
+
+    /// Whether a disconnected run stays until another worker has won the job, which may be much later if all are busy.
+    /// Ending it sooner would not help, and its worker may still return with the result.
+    pub fn awaits_takeover(&self, run: &Run, now: Timestamp) -> bool {
+        let is_offered = run.is_disconnected() && self.redundancy() == 1 && self.needs_run();
+        is_offered && self.outage_limit(run).is_some_and(|limit| now < limit)
+    }
+
+    fn outage_limit(&self, run: &Run) -> Option<Timestamp> {
+        let started_at = run.award.started_at.filter(|_| self.waits_out_outages())?;
+        let limit = started_at.after_ms(self.spec.timeout_ms()).after_ms(AFTER_TIMEOUT_MS);
+        Some(self.spec.deadline.map_or(limit, |deadline| deadline.min(limit)))
     }
 
     /// The time up to `end` in which an attempt was disconnected, as far as the history has it.

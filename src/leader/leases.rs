@@ -154,11 +154,11 @@ pub(super) fn reports(
 }
 
 impl Leases {
-    /// The held runs. Notes which of them wait for the end of an outage.
+    /// The held runs. Notes which of them wait for the end of an outage, or for a takeover.
     pub(super) fn read(&mut self, state: &State, at: Timestamp) -> Vec<(Arc<Job>, u32)> {
         let (held, waits) = (held(state), OutageWaits::default());
         let is_waiting = |(job, attempt): &&(Arc<Job>, u32)| {
-            job.run(*attempt).and_then(|run| waits.of(state, job, run, at)).is_some()
+            job.run(*attempt).is_some_and(|run| job.awaits_takeover(run, at) || waits.of(state, job, run, at).is_some())
         };
         self.in_outage = held.iter().filter(is_waiting).map(key).collect();
         held

@@ -81,6 +81,17 @@ fn a_run_gets_its_grace_and_at_least_a_minute_from_the_return_of_another_worker(
 }
 
 #[test]
+fn a_run_that_is_offered_to_others_stays_until_one_of_them_takes_it() {
+    let mut scene = Scene::new("sha256");
+    scene.set(5, HOLDER, Liveness::Offline);
+    let stays = |job: &Job, secs: u64| job.awaits_takeover(&job.runs[0], scene.start.after_ms(secs * 1_000));
+    let mut job = scene.job();
+    assert_eq!([3_600, 86_460].map(|secs| stays(&job, secs)), [true, false]);
+    job.failures = job.failures_max() - 1;
+    assert!(!stays(&job, 3_600), "a last attempt is not offered");
+}
+
+#[test]
 fn streams_checked_jobs_and_jobs_with_their_own_grace_do_not_wait() {
     let mut scene = Scene::new("wordcount");
     scene.set(5, HOLDER, Liveness::Offline);
