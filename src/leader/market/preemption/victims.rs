@@ -18,7 +18,7 @@ use crate::leases::millis;
 use crate::market::fleet::Fleet;
 use crate::market::room::FreeWorker;
 
-/// The time that a victim is expected to need for its saves, beside the grace that it asks for.
+/// The time that a victim is expected to need for its saves. Its grace does not count: a long one would make it immune.
 const SAVE_MS: u64 = 60_000;
 
 #[derive(Clone)]
@@ -82,11 +82,10 @@ impl<'a> Candidates<'a> {
             chosen.insert(victim.job.id);
         }
         let may_give_way = |it: &Victim| {
-            let grace_ms = u64::from(it.job.spec.save_grace_secs().unwrap_or(0)) * 1_000;
             held.contains_key(&it.client)
                 && !chosen.contains(&it.job.id)
                 && at.since(it.started_at) >= millis(protected_for)
-                && it.job.can_give_way(at.after_ms(SAVE_MS + grace_ms))
+                && it.job.can_give_way(at.after_ms(SAVE_MS))
         };
         let mut by_worker = BTreeMap::<_, Vec<_>>::new();
         for (job, run) in state.held_runs().filter(|(job, _)| job.spec.is_preemptible()) {
