@@ -101,8 +101,11 @@ impl ResourcePool {
     /// The GPUs of an attempt that reserves nothing.
     fn share(&mut self, key: Key, needs_gpu: bool) -> Option<Vec<String>> {
         let mut cards = self.free_cards("");
-        if let Some(first) = cards.first().filter(|_| needs_gpu) {
-            self.unreserved.insert(key, first.clone());
+        if needs_gpu {
+            self.unreserved.extend(cards.first().map(|first| (key, first.clone())));
+        } else {
+            // Another order would need another kept process.
+            cards.sort_by_key(|id| self.cards.iter().position(|card| card.id == *id));
         }
         if self.sells_gpus {
             cards.truncate(needs_gpu.into());
