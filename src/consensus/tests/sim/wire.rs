@@ -72,7 +72,8 @@ impl Wire {
 
     fn takes_an_old_answer(&self) -> bool {
         self.from.world.with(|it| {
-            it.bug == Some(Bug::OldAnswers) && it.answered[self.from.node()][self.to].take() == Some(Instant::now())
+            let answered = it.answered[self.from.node()][self.to].take();
+            it.bug == Some(Bug::OldAnswers) && answered.is_some_and(|at| at.elapsed() < Duration::from_millis(5))
         })
     }
 
@@ -102,10 +103,10 @@ impl Wire {
     {
         let under_way = spawn_in(None, self.clone().exchange(limit == VOTE, ask));
         let answer = async {
-            match under_way.await {
-                Ok(Some(answer)) => answer,
-                _ => pending().await,
-            }
+            let Ok(Some(answer)) = under_way.await else { return pending().await };
+            // Answers that have waited together are read one by one, and Raft acts in between.
+            self.from.world.wait(0, 2).await;
+            answer
         };
         let answer = Runtime::timeout(limit, answer).await.ok().and_then(Result::ok);
         answer.ok_or_else(|| RPCError::Network(NetworkError::from_string("no answer")))
