@@ -145,7 +145,8 @@ impl Index {
 }
 
 impl BlobStore {
-    /// Opens the store in `directory`, with the files that earlier processes finished.
+    /// Opens the store in `directory`, with the files that earlier processes finished. Old ones stay until the first
+    /// [sweep](Self::sweep): they may be undelivered after a long stop, or the clock may be wrong at a start.
     ///
     /// # Errors
     ///
@@ -166,14 +167,17 @@ impl BlobStore {
             begun: Mutex::default(),
         };
         let blobs = Self(Arc::new(inner));
-        blobs.sweep();
+        blobs.remove_excess(Timestamp(0));
         Ok(blobs)
     }
 
     /// Removes files that are too old or over the size limit.
     pub fn sweep(&self) {
         let age = u64::try_from(self.0.max_age.as_millis()).unwrap_or(u64::MAX);
-        let oldest = Timestamp(clock::now().0.saturating_sub(age));
+        self.remove_excess(Timestamp(clock::now().0.saturating_sub(age)));
+    }
+
+    fn remove_excess(&self, oldest: Timestamp) {
         let most = self.limit();
         let mut index = self.lock();
         let gone = index.forget(|index, since| since < oldest || index.used > most);

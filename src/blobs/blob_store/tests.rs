@@ -160,6 +160,8 @@ async fn a_restart_removes_drafts_and_old_files_but_no_foreign_name() {
     assert_eq!((blobs.digests(), names()), (vec![digest], foreign.len() + 2));
     tokio::time::sleep(Duration::from_millis(5)).await;
     let blobs = BlobStore::open(directory.path(), 1 << 20, Duration::from_millis(1)).unwrap();
+    assert!(blobs.size(&digest).is_some(), "a start deletes nothing for its age");
+    blobs.sweep();
     assert_eq!((blobs.size(&digest), names()), (None, foreign.len()));
     assert!(foreign.iter().all(|name| directory.path().join(name).exists()));
 }
