@@ -275,7 +275,9 @@ impl Files {
         self.0.client.read(|state| {
             let Some(job) = state.job(result.job) else { return false };
             let Some(run) = job.run(result.attempt) else { return false };
-            job.is_in_grace(run, now) || OutageWaits::default().of(state, job, run, now).is_some()
+            job.is_in_grace(run, now)
+                || job.awaits_takeover(run, now)
+                || OutageWaits::default().of(state, job, run, now).is_some()
         })
     }
 }
