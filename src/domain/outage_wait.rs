@@ -1,8 +1,8 @@
 //! How long a job waits for its offline worker if no other worker could take it over.
 //!
 //! Giving such a run up cannot help, and would discard its result. So it stays while no other worker that could run the
-//! job is online. After an outage, workers return one by one: when the first is back, the run gets its
-//! [grace](crate::disconnect_grace) from then on, and at least a minute.
+//! job is online, or if the job may not start again. After an outage, workers return one by one: when the first is back,
+//! the run gets its [grace](crate::disconnect_grace) from then on, and at least a minute.
 //!
 //! Invariants
 //!
@@ -44,7 +44,8 @@ impl OutageWaits {
     pub fn of(&self, state: &State, job: &Job, run: &Run, now: Timestamp) -> Option<OutageWait> {
         let RunPhase::Disconnected(since) = run.phase() else { return None };
         let limit = job.outage_limit(run)?;
-        let wait = match self.other_worker_since(state, job, since, now) {
+        let other_since = job.may_start_again().then(|| self.other_worker_since(state, job, since, now));
+        let wait = match other_since.flatten() {
             None => OutageWait { until: limit, has_other_worker: false },
             Some(online) if online <= since => return None,
             Some(online) => {

@@ -3,9 +3,11 @@
 use super::*;
 use crate::apply::Position;
 use crate::check::Check;
+use crate::checkpoints::{Checkpoint, Saving};
 use crate::extension::JobExtension;
+use crate::files::FileRef;
 use crate::worker::{Capabilities, Liveness, Location};
-use crate::{Command, JobId, LogEntry, PeerId, Price, WorkerId, fixtures};
+use crate::{Command, Digest, JobId, LogEntry, PeerId, Price, WorkerId, fixtures};
 
 const JOB: JobId = JobId([1; 16]);
 const HOLDER: WorkerId = PeerId([1; 32]);
@@ -89,6 +91,19 @@ fn a_run_that_is_offered_to_others_stays_until_one_of_them_takes_it() {
     assert_eq!([3_600, 86_460].map(|secs| stays(&job, secs)), [true, false]);
     job.failures = job.failures_max() - 1;
     assert!(!stays(&job, 3_600), "a last attempt is not offered");
+}
+
+#[test]
+fn a_saved_run_that_is_not_resumable_waits_although_another_worker_is_online() {
+    let mut scene = Scene::new("sha256");
+    scene.set(5, HOLDER, Liveness::Offline);
+    let mut job = scene.job();
+    job.spec.set_extension(JobExtension::NotResumable);
+    assert_eq!(scene.end_of_wait(&job, 600), None, "it has saved nothing, so it can start again");
+    let file = FileRef { sha256: Digest::of(b"model"), size: 5 };
+    let checkpoint = Checkpoint { attempt: 1, number: 1, file, at: scene.start, is_suspect: false };
+    job.spec.set_extension(JobExtension::Saving(Saving { checkpoints: vec![checkpoint], ..Saving::default() }.into()));
+    assert_eq!(scene.end_of_wait(&job, 600), Some(86_460));
 }
 
 #[test]
