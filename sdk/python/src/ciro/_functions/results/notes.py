@@ -27,6 +27,9 @@ def warn(origin: Origin, notes: dict[str, Any]) -> None:
         names = ", ".join(printable(name[:200]) for name in left[:5])
         advice = 'return their Path, or name their directory in writes=["…"]'
         origin.warned.once("left", f"the function has written files that stay on the worker, such as {names}: {advice}")
+    for name in (it for it in notes.get("changed", [])[:5] if {".", it.partition("/")[0]} & {*origin.sent_names}):
+        text = f"the function has changed {printable(name[:200])} of files=, and the file here stays as it is"
+        origin.warned.once("changed", f"{text}: send its directory in files=, and name that in writes=[…] too")
     for name in (it for it in notes.get("unsearched", [])[:NOTED_MAX] if it in origin.sent_names):
         text = f"a recursive search of the function has not entered the shared directory {name}, which is a link there"
         origin.warned.once(f"unsearched {name}", f"{text}: start the search in it, or send it in files=")
@@ -47,6 +50,7 @@ def _warn_of_path(path: Path, origin: Origin) -> None:
     else:
         subject, advice = Path(path.parts[0]), f"add shared={{{path.parts[0]!r}: Path({path.parts[0]!r})}}"
     text = f"the function has looked for {path}, which exists here and not on the worker: {advice}"
+    text += ". If it writes there, name the directory in writes=[…] instead" * path.is_dir()
     origin.warned.once(f"path {subject}", printable(text))
 
 

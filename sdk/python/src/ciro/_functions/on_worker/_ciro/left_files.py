@@ -18,18 +18,21 @@ def versions() -> dict[str, int]:
 
 
 def entries() -> Iterator[os.DirEntry[str]]:
-    """The nearest come first. Hidden files are usually caches."""
+    """The nearest come first. Hidden directories are usually caches."""
     left = ["."]
     while left:
         try:
-            found = [it for it in os.scandir(left.pop(0)) if not it.name.startswith(".") and it.path != "./outputs"]
+            found = [it for it in os.scandir(left.pop(0)) if not it.name.startswith(".ciro-") and it.path != "./outputs"]
         except OSError:
             continue
-        left += [entry.path for entry in found if entry.is_dir(follow_symlinks=False)]
+        left += [entry.path for entry in found if entry.is_dir(follow_symlinks=False) and entry.name[0] != "."]
         yield from found
 
 
-def since(before: dict[str, int], returned: set[str]) -> list[str]:
-    """`returned` has the absolute paths that the client gets."""
-    written = (name for name, time in versions().items() if before.get(name) != time)
-    return sorted(name for name in written if os.path.abspath(name) not in returned)[:NAMED_MAX]
+def since(before: dict[str, int], returned: set[str], writes: list[str]) -> dict[str, list[str]]:
+    """The new files and the changed ones. The client gets the absolute paths in `returned`, and all below `writes`."""
+    below = tuple(f"{it}/" for it in writes)
+    written = (name for name, time in versions().items() if before.get(name) != time and not name.startswith(below))
+    lost = sorted(name for name in written if os.path.abspath(name) not in returned)
+    left = [name for name in lost if name not in before and os.path.basename(name)[0] != "."]
+    return {"left": left[:NAMED_MAX], "changed": [name for name in lost if name in before][:NAMED_MAX]}

@@ -106,8 +106,7 @@ def written_files(settings: Settings, journal: Journal, writes: Writes) -> objec
     encoder = Encoder(journal.bytes, False)
     copies = [encoder.directory(name, writes.is_untouched) for name in settings["writes"]]
     notes = {**journal.notes(), **writes.notes()}
-    left = [name for name in notes.pop("left", []) if os.path.abspath(name) not in encoder.copied]
-    return {"copies": copies, "left": left, **notes} if copies or left or notes else None
+    return {"copies": copies, **notes} if copies or notes else None
 
 
 def wrong_python(settings: Settings) -> str | None:
@@ -186,8 +185,8 @@ def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str
         os.chdir(files)
         journal.add(result)
     if watch:
-        left = left_files.since(before, encoder.copied)
-        journal.write_notes({"left": left, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
+        lost = left_files.since(before, encoder.copied, settings["writes"])
+        journal.write_notes({**lost, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
 
 
 def call(arguments: Any, watch: Missed | None) -> object:
