@@ -1,9 +1,14 @@
 """The exceptions of the package. Each has a stable `code`, a `detail` and a `hint`."""
 
+import contextlib
+import pickle
 from collections.abc import Mapping
 from typing import Any
 
 from typing_extensions import Self
+
+# It ends each refusal of a function that a whole program on one worker would not meet.
+OR_RUN = "Or run the whole program unchanged on one worker: ciro run python SCRIPT"
 
 
 class CiroError(Exception):
@@ -78,3 +83,23 @@ class JobFailed(CiroError):
     def __str__(self) -> str:
         # Secrets are hidden in the detail, but not in the log. Tracebacks go to CI logs and error trackers.
         return f"job {self.job_id} is {self.state} ({self.code}): {self.detail.rstrip()}\n{self.hint}"
+
+
+class CannotTravel(TypeError, pickle.PicklingError):
+    """A value cannot go to a worker. It has the classes of both errors that pickling raises."""
+
+    def __str__(self) -> str:
+        return f"{super().__str__()}.\n{OR_RUN}"
+
+
+class _WithoutFrames(contextlib.ContextDecorator):
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _frames: object) -> None:
+        if isinstance(error, CiroError | CannotTravel):
+            error.__traceback__ = None
+
+
+# An error that says its cause then has only the frames of the caller. Python 3.10 puts the others back.
+without_our_frames = _WithoutFrames()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Generic, overload
 
 from .._blocking import Client, Job, Jobs
-from .._errors import CiroError
+from .._errors import CiroError, without_our_frames
 from .._interrupts import each, waiting
 from .calls import AsyncCall, AsyncCalls, Group, Table
 from .function import Arguments, P, R, Wrapper, arguments_of
@@ -19,14 +19,11 @@ class Call(Generic[R]):
     def __init__(self, client: Client, twin: AsyncCall[R]) -> None:
         self.job, self.key, self._loop, self._twin = Job(client, twin.job), twin.key, client._loop, twin
 
+    @without_our_frames
     def result(self, timeout: float | None = None) -> R:
         """Raises the function's exception, or JobFailed. After TimeoutError the call continues."""
-        try:
-            with waiting(self._twin._calls._notice):
-                return self._loop.run(self._twin.result(timeout))
-        except CiroError as error:
-            # The frames of the event loop would hide the remote ones.
-            raise error.with_traceback(None) from None
+        with waiting(self._twin._calls._notice):
+            return self._loop.run(self._twin.result(timeout))
 
     def cancel(self) -> None:
         """Does nothing if the call has ended."""
@@ -51,8 +48,9 @@ class Calls(Generic[R]):
     def results(self, *, return_exceptions: bool) -> Iterator[R | CiroError]: ...
     def results(self, *, return_exceptions: bool = False) -> Iterator[R | CiroError]:
         """The results in the order of the calls. A failure is raised, or with `return_exceptions` yielded."""
-        for group in self._each_group(ordered=True):
-            yield from group.values(return_exceptions)
+        with without_our_frames:
+            for group in self._each_group(ordered=True):
+                yield from group.values(return_exceptions)
 
     @overload
     def as_completed(self) -> Iterator[tuple[int, R]]: ...
@@ -60,9 +58,11 @@ class Calls(Generic[R]):
     def as_completed(self, *, return_exceptions: bool) -> Iterator[tuple[int, R | CiroError]]: ...
     def as_completed(self, *, return_exceptions: bool = False) -> Iterator[tuple[int, R | CiroError]]:
         """The position and the result of each call, as they finish."""
-        for group in self._each_group(ordered=False):
-            yield from enumerate(group.values(return_exceptions), group.first)
+        with without_our_frames:
+            for group in self._each_group(ordered=False):
+                yield from enumerate(group.values(return_exceptions), group.first)
 
+    @without_our_frames
     def repeat_failed(self, *, return_exceptions: bool = False) -> list[Any]:
         """Runs the failed and cancelled calls once more, and returns all results. See `AsyncCalls.repeat_failed`."""
         with waiting(self._twin._notice):
@@ -89,14 +89,17 @@ class Function(Wrapper[P, R]):
         super().__init__(client._twin._launcher, function, options)
         self._client = client
 
+    @without_our_frames
     def remote(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function on a worker, shows what it prints, and returns its result or raises its exception."""
         return self._call((args, kwargs), is_awaited=True).result()
 
+    @without_our_frames
     def submit(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Returns when the cluster has the call on disk."""
         return self._call((args, kwargs), is_awaited=False)
 
+    @without_our_frames
     def map(
         self,
         items: Iterable[Any],
@@ -109,6 +112,7 @@ class Function(Wrapper[P, R]):
         """Submits a call for each item. See `AsyncFunction.map`."""
         return Calls(self._client, self._run(self._start(arguments_of(items), key, batch, budget, progress)))
 
+    @without_our_frames
     def repeat_failed(
         self,
         items: Iterable[Any],

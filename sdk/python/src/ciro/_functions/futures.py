@@ -5,6 +5,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
+from .._errors import without_our_frames
 from .._interrupts import Notice, waiting
 
 
@@ -13,6 +14,7 @@ class TellingFuture(Future[Any]):
         super().__init__()
         self._notice_of, self._waiters = notice_of, _Waiters(notice_of)
 
+    @without_our_frames
     def result(self, timeout: float | None = None) -> Any:
         self.exception(timeout)
         return super().result()

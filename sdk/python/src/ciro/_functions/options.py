@@ -28,7 +28,7 @@ _INSTEAD = {
     **dict.fromkeys(["cpu", "cpus", "num_cpus"], 'resources={"cpus": 1}'),
     "memory": 'resources={"ram_mb": 4096}',
     "timeout": "timeout_secs",
-    **dict.fromkeys(["initializer", "initargs"], "a function with @functools.cache that each call calls first"),
+    **dict.fromkeys(["initializer", "initargs"], "Client.pool, or a function with @functools.cache in each call"),
     "retries": 'retry={"max_attempts": 3}',
 }
 
@@ -61,6 +61,9 @@ def check(options: FunctionOptions) -> None:
         raise TypeError(f"resources has no key {min(unknown)}, only {', '.join(_RESOURCES)}")
     if isinstance(options.get("packages"), str):
         raise TypeError('packages is a list, such as ["numpy"]')
+    for name in (it for it in options.get("shared") or () if it.partition("/")[0] not in options["shared"]):
+        top = name.partition("/")[0]
+        raise ValueError(f"a name in shared= has no slash: for {name}, pass shared={{{top!r}: Path({top!r})}}")
     for name in written.names_of(options.get("writes", [])):
         if (top := name.partition("/")[0]) in (options.get("shared") or ()):
             raise ValueError(f"{top} is shared, so it is read-only: write to another directory, or send it in files=")

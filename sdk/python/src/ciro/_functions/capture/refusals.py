@@ -2,10 +2,11 @@
 
 import asyncio
 import concurrent.futures
-import pickle
 import sys
 import types
 from typing import Any
+
+from ..._errors import CannotTravel
 
 _LOADER = (
     "Load it on the worker, in a function with @functools.cache. Pass its files in shared=, and keep it loaded with "
@@ -22,10 +23,8 @@ _SHUFFLE = (
 )
 _CALL = "a call or a future cannot go to a worker: pass its .result()"
 _CALLS = {"Call", "AsyncCall", "Calls", "AsyncCalls"}
-
-
-class CannotTravel(TypeError, pickle.PicklingError):
-    """Has the classes of both errors that pickling raises."""
+_OF_PROCESSES = {f"multiprocessing.{it}" for it in ("synchronize", "queues", "sharedctypes", "heap", "managers")}
+_NO_SHARING = "workers share no lock, queue or memory of multiprocessing. Return the values, and combine them here"
 
 
 def check(value: Any) -> None:
@@ -37,6 +36,8 @@ def check(value: Any) -> None:
         return
     if isinstance(value, concurrent.futures.Future | asyncio.Future) or (package == "ciro" and kind.__name__ in _CALLS):
         raise CannotTravel(_CALL)
+    if kind.__module__ in _OF_PROCESSES:
+        raise CannotTravel(_NO_SHARING)
     if package == "numpy" and _is_writable_memmap(value):
         raise CannotTravel(_MEMMAP)
 
@@ -66,7 +67,7 @@ def check_graph_of_dask() -> None:
 
 def of_variable(name: str, value: object, error: Exception) -> CannotTravel:
     if isinstance(error, CannotTravel):
-        return CannotTravel(f"the function uses {name}: {error}")
+        return CannotTravel(f"the function uses {name}: {error.args[0]}")
     is_file = type(value).__module__ in ("_io", "tempfile")
     advice = (
         "Return the text and write it here, or open the file in the function and use writes=" if is_file else _LOADER
@@ -76,5 +77,5 @@ def of_variable(name: str, value: object, error: Exception) -> CannotTravel:
 
 def of_argument(name: str, error: Exception) -> CannotTravel:
     if isinstance(error, CannotTravel):
-        return CannotTravel(f"{name}: {error}")
+        return CannotTravel(f"{name}: {error.args[0]}")
     return CannotTravel(f"{name} cannot go to a worker ({error}). Pass plain values, and make it in the function")

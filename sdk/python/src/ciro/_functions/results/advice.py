@@ -2,12 +2,14 @@
 
 import re
 
+from ..._errors import OR_RUN
 from ..packages.gpus import NO_KERNELS
 
 MODELS = (
     'Call snapshot_download(NAME, local_dir="model") here, pass shared={"model": Path("model")}, and load it from '
     '"model" in a function with @functools.cache.'
 )
+FILES = 'Pass those that it reads in shared={"in": Path("in")}, and the directories that it fills in writes=["out"].'
 _BY_CODE = {
     "timeout": "timeout_secs counts for all calls of a job together: raise it, or lower batch.",
     "cancelled": "The same key gives the same jobs. The map's repeat_failed() runs these calls again.",
@@ -23,12 +25,12 @@ _BY_TRACEBACK = {
     r"no kernel image is available": NO_KERNELS,
 }
 _BY_SUMMARY = {
-    r"^ModuleNotFoundError": "Name its package in packages=[…] or in the file of requirements=.",
+    r"^ModuleNotFoundError": f"Name its package in packages=[…] or in the file of requirements=.\n{OR_RUN}",
     r"Failed to find C compiler|InvalidCxxCompiler": 'The default image has no compiler: pass image="python:3.X".',
     r"cannot open shared object file": "The image lacks a system library: pass an image= that has it.",
     r"'function' object has no attribute '(remote|submit|map)'": "Jobs cannot start jobs: call the function directly.",
     r"^bdb.BdbQuit": "A worker has no terminal for breakpoint(). Call the function directly to debug it here.",
-    r"^FileNotFoundError": "A worker does not have your files, unless you pass them in shared= or files=.",
+    r"^FileNotFoundError|^OSError: Cannot save file into a non-existent directory": f"A worker does not have your files. {FILES}\n{OR_RUN}",
 }
 
 

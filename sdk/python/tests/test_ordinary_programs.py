@@ -1,0 +1,62 @@
+"""What ordinary programs do with pools gives the local result, or names a fix that works in one step."""
+
+import multiprocessing
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from conftest import running_apart
+
+
+@pytest.fixture(scope="module")
+def devnet(tmp_path_factory):
+    with running_apart(tmp_path_factory.mktemp("apart")) as devnet:
+        yield devnet
+
+
+@pytest.fixture
+def program(devnet):
+    """Runs the text as a script, and returns its standard output and its standard error."""
+
+    def run(text, code=0, path="main.py", python=sys.executable, **env):
+        Path(path).write_text(f"import ciro, os, sys\nfrom pathlib import Path\nclient = ciro.Client()\n{text}")
+        env = {**os.environ, "CIRO_NODE": devnet.urls()[0], **env}
+        done = subprocess.run([python, path], env=env, capture_output=True, text=True, timeout=900)
+        assert done.returncode == code, done.stderr
+        return done.stdout, done.stderr
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "call",
+    ["client.function(read).remote()", "list(client.function(read).map([1]))", "client.executor().submit(read).result()"],
+)
+def test_an_error_ends_with_its_cause_and_its_fix_and_has_none_of_our_frames(program, call):
+    _, said = program(f"def read(_=0): open('in/a.txt')\n{call}", code=1)
+    cause, fix, other = said.splitlines()[-3:]
+    assert cause.startswith("FileNotFoundError") and "shared=" in fix and "writes=" in fix and "ciro run" in other
+    assert said.count('File "') == 2 or sys.version_info < (3, 11), said
+
+
+def test_a_lock_of_multiprocessing_is_refused_by_its_name(ciro):
+    lock = multiprocessing.Lock()
+    with pytest.raises(TypeError, match=r"uses lock: workers share no lock.*\n.*ciro run"):
+        ciro.function(lambda: lock.acquire()).remote()
+
+
+def test_a_shared_name_with_a_slash_is_refused_at_once(ciro):
+    with pytest.raises(ValueError, match=r"shared=\{'tmp': Path\('tmp'\)\}"):
+        ciro.executor(shared={"tmp/A": Path("tmp/A")})
+
+
+@pytest.mark.parametrize("name", ["ledger.txt", ".state"])
+def test_a_changed_input_file_is_named_beside_many_written_ones(ciro, caplog, name):
+    def write():
+        for path in [name, *(f"clean/{number}" for number in range(9))]:
+            Path(path).write_text("new")
+
+    ciro.function(files={name: b"old"}, writes=["clean"])(write).remote()
+    assert [f"has changed {name} of files=" in it for it in caplog.messages] == [True]
