@@ -60,3 +60,29 @@ def test_a_changed_input_file_is_named_beside_many_written_ones(ciro, caplog, na
 
     ciro.function(files={name: b"old"}, writes=["clean"])(write).remote()
     assert [f"has changed {name} of files=" in it for it in caplog.messages] == [True]
+
+
+UPPER = """
+def up(name): Path("out", name).write_text(Path("in", name).read_text().upper())
+for it in ["in", "out"]: Path(it).mkdir(exist_ok=True)
+for it in "ab": Path("in", it).write_text(it)
+"""
+
+
+def test_failures_that_nobody_reads_get_one_warning_whose_fix_works(program):
+    out, said = program(f"{UPPER}with client.executor(shared={{'in': Path('in')}}) as pool: pool.map(up, 'ab')")
+    assert (out, said.count("2 calls have failed")) == ("", 1) and "writes=" in said
+    assert "1 call has failed" in program("client.executor().submit(divmod, 1, 0)")[1], "also without a shutdown"
+    fixed = "with client.executor(shared={'in': Path('in')}, writes=['out']) as pool: pool.map(up, 'ab')"
+    assert program(UPPER + fixed) == ("", "") and Path("out/b").read_text() == "B"
+
+
+def test_failures_that_are_read_or_given_up_get_no_warning(ciro, caplog):
+    with ciro.executor() as pool:
+        pool.submit(divmod, 1, 0).exception()
+        with pytest.raises(ZeroDivisionError):
+            list(pool.map(divmod, [1, 2, 3], [0, 0, 0]))
+    with pytest.raises(KeyError), ciro.executor() as pool:
+        pool.submit(divmod, 1, 0)
+        raise KeyError
+    assert caplog.messages == []

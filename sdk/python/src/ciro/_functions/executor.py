@@ -23,6 +23,7 @@ import itertools
 import math
 import os
 import queue
+import sys
 import threading
 import time
 import uuid
@@ -45,7 +46,7 @@ from .capture.large import Large
 from .capture.modules import OwnModules
 from .capture.pickling import Pickling, plain_state_of
 from .capture.snapshots import Snapshots
-from .futures import TellingFuture
+from .futures import TellingFuture, take_unread, warn_of_unread
 from .launcher import Pool, Work
 from .options import FunctionOptions, check, may_share_process
 from .outages import Outages
@@ -147,7 +148,7 @@ class Executor(concurrent.futures.Executor):
     ) -> Future[Any]:
         """`_abort` ends the calls of one owner."""
         self._client._loop.check_caller()
-        future: Future[Any] = TellingFuture(self._notice)
+        future: Future[Any] = TellingFuture(self, self._notice)
         with self._lock:
             if self._broken:
                 raise self._broken
@@ -185,7 +186,11 @@ class Executor(concurrent.futures.Executor):
             return super().map(chunked, *iterables, timeout=timeout, **more)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls. `cancel_futures` cancels those that still wait here."""
+        """Takes no more calls, and warns of failures that nobody has read. `cancel_futures` cancels waiting calls."""
+        self._shut_down(wait, cancel_futures)
+        warn_of_unread(take_unread(self) if wait else [])
+
+    def _shut_down(self, wait: bool = True, cancel_futures: bool = False) -> None:
         with self._lock:
             self._is_shut_down, thread = True, self._thread
         if cancel_futures:
@@ -204,7 +209,13 @@ class Executor(concurrent.futures.Executor):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind and issubclass(kind, KeyboardInterrupt):
             self.abort()
-        self.shutdown()
+        self._end(has_failed=kind is not None and not issubclass(kind, SystemExit))
+
+    def _end(self, has_failed: bool) -> None:
+        """A program that fails shows its own error."""
+        self._shut_down()
+        unread = take_unread(self)
+        warn_of_unread([] if has_failed else unread)
 
     def abort(self) -> None:
         """Cancels all calls, also those whose jobs run, and waits for that. Later calls run as usual."""
@@ -405,6 +416,8 @@ class Executor(concurrent.futures.Executor):
         if not error and (duration_ms := run.result().duration_ms) is not None:
             job.kind.function.secs_per_call = max(duration_ms, 1) / 1000 / count
         for call, outcome in zip(job.calls, outcomes, strict=True):
+            if job.is_aborted:
+                call.future.cancel()
             if error or isinstance(outcome, CiroError):
                 call.future.set_exception(outcome)
             else:
@@ -429,7 +442,7 @@ def _fail(future: Future[Any], error: BaseException) -> None:
 
 def _wait_for_all() -> None:
     for executor in list(_executors):
-        executor.shutdown()
+        executor._end(has_failed=hasattr(sys, "last_value"))
 
 
 # As for the pools of Python, the program waits for its calls at its end. Only this hook runs while threads still work.

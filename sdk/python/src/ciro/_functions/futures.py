@@ -1,18 +1,23 @@
-"""The futures of an executor, which say after Ctrl-C that their jobs continue."""
+"""The futures of an executor. They say after Ctrl-C that their jobs continue, and note failures that nobody reads."""
 
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from .._errors import without_our_frames
+from .._errors import CiroError, without_our_frames
 from .._interrupts import Notice, waiting
+from .._transport import log
+
+# Each keeps its executor alive, which therefore warns at the end of the program.
+_unread: "dict[TellingFuture, BaseException]" = {}
 
 
 class TellingFuture(Future[Any]):
-    def __init__(self, notice_of: Callable[[], Notice | None]) -> None:
+    def __init__(self, owner: object, notice_of: Callable[[], Notice | None]) -> None:
         super().__init__()
         self._notice_of, self._waiters = notice_of, _Waiters(notice_of)
+        self.owner, self._is_wanted = owner, True
 
     @without_our_frames
     def result(self, timeout: float | None = None) -> Any:
@@ -20,10 +25,34 @@ class TellingFuture(Future[Any]):
         return super().result()
 
     def exception(self, timeout: float | None = None) -> BaseException | None:
-        if self.done():
-            return super().exception()
-        with waiting(self._notice_of):
-            return super().exception(timeout)
+        if not self.done():
+            with waiting(self._notice_of):
+                super().exception(timeout)
+        _unread.pop(self, None)
+        return super().exception()
+
+    def cancel(self) -> bool:
+        """Whoever calls this wants no result, also if it is too late. The iterator of `map` does at its early end."""
+        self._is_wanted = False
+        _unread.pop(self, None)
+        return super().cancel()
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        if exception is not None and self._is_wanted:
+            _unread[self] = exception
+        super().set_exception(exception)
+
+
+def take_unread(owner: object) -> list[BaseException]:
+    errors = [_unread.pop(future, None) for future in list(_unread) if future.owner is owner]
+    return [error for error in errors if error is not None]
+
+
+def warn_of_unread(errors: list[BaseException]) -> None:
+    for first in errors[:1]:
+        cause = f"{first.detail}\n{first.hint}".strip() if isinstance(first, CiroError) else first
+        calls = "1 call has" if len(errors) == 1 else f"{len(errors)} calls have"
+        log.warning("%s failed, and the program has not asked for the result. The first error is:\n%s", calls, cause)
 
 
 class _Waiters(list[Any]):
