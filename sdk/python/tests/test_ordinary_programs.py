@@ -1,13 +1,17 @@
 """What ordinary programs do with pools gives the local result, or names a fix that works in one step."""
 
+import mmap
 import multiprocessing
 import os
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
 from conftest import running_apart
+
+from ciro._functions import known_uploads
 
 
 @pytest.fixture(scope="module")
@@ -86,3 +90,18 @@ def test_failures_that_are_read_or_given_up_get_no_warning(ciro, caplog):
         pool.submit(divmod, 1, 0)
         raise KeyError
     assert caplog.messages == []
+
+
+@pytest.mark.parametrize("directory", [".", "/dev/shm"])
+def test_a_function_gets_what_was_written_through_a_memory_map(ciro, monkeypatch, directory):
+    monkeypatch.setattr(known_uploads, "_OLD_SECS", -1)
+    with tempfile.NamedTemporaryFile(dir=directory) as file:
+        file.truncate(1)
+        read = ciro.function(files={"weights": Path(file.name)})(lambda: Path("weights").read_bytes()[0])
+        with mmap.mmap(file.fileno(), 1) as weights:
+            for weights[0] in [1, 2]:
+                assert read.remote() == weights[0]
+        assert read.remote() == 2
+        with mmap.mmap(file.fileno(), 1) as weights:
+            weights[0] += 1
+        assert read.remote() == 3

@@ -1,16 +1,20 @@
 """Uploads that remember what the cluster has, so that a repeated call reads and sends none of its files again.
 
-Invariant: a file is known by its times only if it was already old when it was read. Two changes within one tick of a
-file system's clock leave the same times.
+Invariants
+
+* A file is known by its times only if it was already old when it was read. Two changes within one tick of a file
+  system's clock leave the same times.
+* On Linux it also had no writable memory map then, and is not on tmpfs. Such writes need not change the times.
 """
 
 import asyncio
 import hashlib
 import os
+import re
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._transport import Transport
 from .._tree import Tree
@@ -19,6 +23,12 @@ from .._uploads import Uploads
 # The tick of the coarsest file systems.
 _OLD_SECS = 2
 _ITEMS_MAX = 10_000
+
+
+class _Times(NamedTuple):
+    kind: object
+    # The path, device, inode, size and times of each file.
+    files: tuple[tuple[str, int, int, int, int, int], ...]
 
 
 class KnownUploads(Uploads):
@@ -40,6 +50,8 @@ class KnownUploads(Uploads):
     async def once(self, stamp: object, send: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
         """Returns the item that `send` has returned for this stamp. With the stamp None, it always sends."""
         if (item := self._items.get(stamp)) is None:
+            if isinstance(stamp, _Times) and stamp.files and await asyncio.to_thread(_may_change_unseen, stamp):
+                stamp = None
             item = await send()
         if len(self._items) >= _ITEMS_MAX:
             self.forget()
@@ -61,4 +73,21 @@ def stamp_of_files(kind: object, paths: Iterable[Path]) -> object:
     old, found = time.time() - _OLD_SECS, [(os.fspath(path), path.stat()) for path in paths]
     if any(max(it.st_mtime, it.st_ctime) > old for _, it in found):
         return None
-    return kind, tuple((path, it.st_ino, it.st_size, it.st_mtime_ns, it.st_ctime_ns) for path, it in found)
+    files = ((path, it.st_dev, it.st_ino, it.st_size, it.st_mtime_ns, it.st_ctime_ns) for path, it in found)
+    return _Times(kind, tuple(files))
+
+
+def _may_change_unseen(stamp: _Times) -> bool:
+    """A map that is made later changes the times with its first write. Blocks."""
+    mounts = re.findall(rb"(?m)^\d+ \d+ (\d+):(\d+) .* - (?:tmpfs|ramfs) ", _read(Path("/proc/self/mountinfo")))
+    in_memory = {os.makedev(int(major), int(minor)) for major, minor in mounts}
+    maps = (_read(process / "maps") for process in Path("/proc").glob("[0-9]*"))
+    mapped = {int(inode) for text in maps for inode in re.findall(rb" rw.s \S+ \S+ (\d+) ", text)}
+    return any(device in in_memory or inode in mapped for _, device, inode, *_ in stamp.files)
+
+
+def _read(path: Path) -> bytes:
+    try:
+        return path.read_bytes()
+    except OSError:
+        return b""
