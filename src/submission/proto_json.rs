@@ -9,7 +9,7 @@ use serde_json::{Map, Number, Value};
 use super::{Submission, decode};
 
 /// Fields with numbers, by the object that contains them. The empty name stands for the job itself.
-const NUMBERS: [(&str, &[&str]); 10] = [
+const NUMBERS: [(&str, &[&str]); 12] = [
     (
         "",
         &[
@@ -26,6 +26,8 @@ const NUMBERS: [(&str, &[&str]); 10] = [
     ("input", &["size"]),
     ("check", &["max_wrong", "budget", "hold_secs"]),
     ("files", &["size"]),
+    ("shared", &["size"]),
+    ("resume_from", &["size"]),
     ("model_limits", &["input_tokens", "output_tokens", "queue_secs"]),
     ("price_escalation", &["every_secs"]),
     (
@@ -103,9 +105,9 @@ fn object(path: &str, fields: Map<String, Value>, changed: &mut bool) -> Result<
         let value = match value {
             // The names of variables are the client's.
             variables if path.is_empty() && matches!(name.as_str(), "env" | "secrets") => variables,
-            Value::Array(files) if path.is_empty() && name == "files" => {
+            Value::Array(files) if path.is_empty() && matches!(name.as_str(), "files" | "shared") => {
                 let file = |file| match file {
-                    Value::Object(inner) => object("files", inner, changed).map(Value::Object),
+                    Value::Object(inner) => object(&name, inner, changed).map(Value::Object),
                     other => Ok(other),
                 };
                 files.into_iter().map(file).collect::<Result<_, _>>()?
@@ -157,4 +159,51 @@ fn snake_case(name: &str) -> String {
         renamed.push(letter.to_ascii_lowercase());
     }
     renamed
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const SCHEMA: &str = include_str!("../../proto/kafka.proto");
+
+    /// For each number at or below a message of the schema, a document with only that field, which has `number`.
+    fn documents(message: &str, number: &Value, spelling: fn(&str) -> String) -> Vec<Value> {
+        let Some((_, rest)) = SCHEMA.split_once(&format!("\nmessage {message} {{")) else { return vec![] };
+        let lines = rest.lines().take_while(|line| *line != "}");
+        let mut found = Vec::new();
+        for (field, _) in lines.filter_map(|line| line.split("//").next()?.split_once(" = ")) {
+            let words = Vec::from_iter(field.split_whitespace());
+            let [.., kind, name] = words[..] else { panic!("{field}") };
+            let is_number = ["32", "64", "double", "float"].iter().any(|end| kind.ends_with(end));
+            for value in if is_number { vec![number.clone()] } else { documents(kind, number, spelling) } {
+                let value = if words[0] == "repeated" { json!([value]) } else { value };
+                found.push(json!({ spelling(name): value }));
+            }
+        }
+        found
+    }
+
+    fn camel_case(name: &str) -> String {
+        let mut words = name.split('_');
+        let first = words.next().unwrap().to_owned();
+        words.fold(first, |name, word| name + &word[..1].to_uppercase() + &word[1..])
+    }
+
+    #[test]
+    fn every_number_of_the_schema_may_be_a_string() {
+        let expected = documents("Job", &json!(7), str::to_owned);
+        assert!(expected.contains(&json!({"shared": [{"size": 7}]})), "the schema is read");
+        for (given, expected) in documents("Job", &json!("7"), camel_case).into_iter().zip(expected) {
+            assert!(matches!(map(given.clone()), Mapped::To(mapped) if mapped == expected), "{given}");
+        }
+    }
+
+    #[test]
+    fn the_fields_of_a_shared_file_may_have_the_names_of_the_mapping() {
+        let mapped = map(json!({"shared": [{"outputOf": "a"}]}));
+        assert!(matches!(mapped, Mapped::To(mapped) if mapped == json!({"shared": [{"output_of": "a"}]})));
+    }
 }
