@@ -231,11 +231,14 @@ class Executor(concurrent.futures.Executor):
         if self._thread is not threading.current_thread():
             self._wait_until(lambda: not jobs & self._running)
 
-    def joblib(self) -> contextlib.AbstractContextManager[object]:
-        """Within this context, joblib's `Parallel` uses this executor if it has `n_jobs`. -1 is its `max_workers`."""
-        from .joblib_backend import context_for
+    def joblib(self, n_jobs: int | None = None) -> contextlib.AbstractContextManager[object]:
+        """Within this context, joblib's `Parallel` uses this executor if it has `n_jobs`. -1 is its `max_workers`.
 
-        return context_for(self)
+        n_jobs: for each `Parallel` that has none. With it, the backends `loky` and `multiprocessing` are replaced too.
+        """
+        from .joblib_backend import Config
+
+        return Config(self, n_jobs, self._launcher.warned)
 
     def _notice(self) -> Notice | None:
         """None if nothing continues: the end of `with` cancels the jobs after Ctrl-C."""

@@ -94,7 +94,7 @@ class Launcher:
         # For the shared files. The input of a job is new each time.
         self._known = KnownUploads(transport)
         self._offered: tuple[float, Any] | None = None
-        self._installing, self._warned = asyncio.Lock(), Warned()
+        self._installing, self.warned = asyncio.Lock(), Warned()
         self._writers: written.Writers = {}
         # The number of jobs that have got a random generator in each state.
         self._generators = collections.Counter[bytes]()
@@ -120,7 +120,7 @@ class Launcher:
         key, options = key or uuid.uuid4().hex, work.options
         self._warn_of_generators(work)
         for text in work.captured.warnings:
-            self._warned.once(text, text)
+            self.warned.once(text, text)
         own: OwnModules = work.own if work.own else await asyncio.to_thread(own_modules_of, work.captured, options)
         jobs = await _patiently(work, lambda: self._submit_with_advice(work, own, key, before)) if work.groups else []
         return Launched(jobs, key, self._origin_of(work, own))
@@ -158,8 +158,8 @@ class Launcher:
         names = [*(work.options.get("files") or ()), *(work.options.get("shared") or ())]
         if writes and saves(work.options):
             text = "a checkpoint lacks the directories of writes=, so a call that continues from one returns only"
-            self._warned.once("unsaved writes", f"{text} the files that it writes afterwards: keep them in outputs")
-        return Origin(work.captured, own, self._warned, writes, names, self._writers)
+            self.warned.once("unsaved writes", f"{text} the files that it writes afterwards: keep them in outputs")
+        return Origin(work.captured, own, self.warned, writes, names, self._writers)
 
     def _warn_of_generators(self, work: Work) -> None:
         captured = work.captured
@@ -170,7 +170,7 @@ class Launcher:
                 name = captured.generators.get(state, "in the arguments")
                 text = f"several jobs of {work.name} get a copy of the random generator {name}"
                 advice = "pass each call a seed, and make the generator from it"
-                self._warned.once(f"generator {name}", f"{text}, and draw the same numbers: {advice}")
+                self.warned.once(f"generator {name}", f"{text}, and draw the same numbers: {advice}")
 
     async def _submit_with_advice(
         self, work: Work, own: OwnModules, key: str, before: earlier.Map | None
@@ -275,14 +275,14 @@ class Launcher:
 
     def _prepare(self, work: Work, own: OwnModules, machine: str) -> bundle.Packages:
         """Blocks."""
-        modules.warn_of_changes(own, work.captured, self._warned)
+        modules.warn_of_changes(own, work.captured, self.warned)
         if work.pool:
             work.pool.modules.update(work.captured.modules, own.imports)
         packages = choice.for_calls(work.captured, work.options, work.pool.modules if work.pool else (), machine)
         for module, name in (
             {} if "image" in work.options else choice.lacking(work.captured.modules, packages)
         ).items():
-            self._warned.once(module, f"{work.name} uses {module}, which workers may lack: add packages=[{name!r}]")
+            self.warned.once(module, f"{work.name} uses {module}, which workers may lack: add packages=[{name!r}]")
         return packages
 
     async def _announce(self, items: list[Item]) -> None:
