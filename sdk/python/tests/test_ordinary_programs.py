@@ -1,5 +1,6 @@
 """What ordinary programs do with pools gives the local result, or names a fix that works in one step."""
 
+import asyncio
 import mmap
 import multiprocessing
 import os
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from conftest import running_apart
+from test_executor import OTHERS, others
 
 from ciro._functions import known_uploads
 
@@ -36,7 +38,11 @@ def program(devnet):
 
 @pytest.mark.parametrize(
     "call",
-    ["client.function(read).remote()", "list(client.function(read).map([1]))", "client.executor().submit(read).result()"],
+    [
+        "client.function(read).remote()",
+        "list(client.function(read).map([1]))",
+        "client.executor().submit(read).result()",
+    ],
 )
 def test_an_error_ends_with_its_cause_and_its_fix_and_has_none_of_our_frames(program, call):
     _, said = program(f"def read(_=0): open('in/a.txt')\n{call}", code=1)
@@ -105,3 +111,40 @@ def test_a_function_gets_what_was_written_through_a_memory_map(ciro, monkeypatch
         with mmap.mmap(file.fileno(), 1) as weights:
             weights[0] += 1
         assert read.remote() == 3
+
+
+TABLE = """
+def row(number):
+    print(number, end=",", flush=True)
+    print("working", file=sys.stderr)
+    os.system("printf 'a child' >&2")
+    print("done")
+"""
+
+
+@pytest.mark.parametrize("keep_warm", [0, 60])
+def test_the_standard_error_of_a_function_stays_apart_from_its_output(program, keep_warm):
+    said = program(f"{TABLE}for it in [1, 2]: client.function(keep_warm={keep_warm})(row).remote(it)")
+    assert said == ("1,done\n2,done\n", "working\na child\n" * 2)
+
+
+def test_both_streams_stay_apart_on_a_worker_that_keeps_no_process(ciro, capsys):
+    """A job without keep_warm_secs runs as on such a worker."""
+    ciro._twin._launcher.has_level = lambda _: asyncio.sleep(0, False)
+    with ciro.executor() as pool:
+        pool.submit(os.system, "echo out; echo error >&2").result()
+    assert capsys.readouterr() == ("out\n", "error\n")
+
+
+@others
+@pytest.mark.parametrize("named", ["", "backend='loky'", "2, 'multiprocessing'"])
+def test_a_library_joblib_goes_to_the_workers_with_n_jobs_and_else_says_that_it_stays(program, named):
+    text = f"""
+from joblib import Parallel, delayed
+def is_on_worker(): return "CIRO_JOB_ID" in os.environ
+for n_jobs in [None, None, -1]:
+    with client.executor() as pool, pool.joblib(n_jobs):
+        print(*Parallel({named})([delayed(is_on_worker)()]))
+print(*Parallel({named})([delayed(is_on_worker)()]))"""
+    out, said = program(text, python=OTHERS)
+    assert (out.split(), said.count("pool.joblib(n_jobs=-1)")) == (["False", "False", "True", "False"], 1)

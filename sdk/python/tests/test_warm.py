@@ -48,7 +48,7 @@ def test_calls_share_their_globals_and_each_has_its_own_id_and_prints(kept, caps
     for number in range(3):
         call = kept.submit(say, number)
         assert call.result() == (first, call.job.id)
-        assert capsys.readouterr().out == f"call {number}\nof a child {number}\n"
+        assert capsys.readouterr() == (f"call {number}\n", f"of a child {number}\n")
     assert list(kept.map([{}] * 6, batch=6)) == [(first, None)] * 6
     with pytest.raises(ZeroDivisionError):
         kept.remote(divmod, 1, 0)

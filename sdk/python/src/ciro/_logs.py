@@ -44,9 +44,9 @@ async def lines(transport: Transport, job_id: str, stream: str | None, follow: b
             yield f"--- attempt {attempt}"
 
 
-def of_first_attempt(transport: Transport, job_id: str) -> AsyncGenerator[str, None]:
+def of_first_attempt(transport: Transport, job_id: str, stream: str | None) -> AsyncGenerator[str, None]:
     """As `lines` for a job that is known to have completed in its first attempt. That saves a request."""
-    return _of_attempt(transport, job_id, {"attempt": 1}, None, False)
+    return _of_attempt(transport, job_id, {"attempt": 1}, stream, False)
 
 
 def last_state(line: str) -> str:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import itertools
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
@@ -19,8 +20,8 @@ from .._submission import JobId, job_ids
 from .._tasks import in_order
 from .._transport import log
 from . import counts, repeats
-from .on_worker._ciro import failure_log
-from .options import FunctionOptions, is_compared, saves
+from .on_worker._ciro import failure_log, prints
+from .options import FunctionOptions, has_one_log, is_compared, saves
 from .outcomes import has_failed, is_gone, outcomes_of
 from .results.advice import advice_on
 from .results.origin import Origin
@@ -67,10 +68,11 @@ def _cell(value: object) -> str:
     return printable(text if len(text) <= 60 else text[:59] + "…")
 
 
-def _show(line: str) -> None:
+def _show(line: str, stream: str | None) -> None:
     """On Windows, a file or a pipe has an encoding that lacks most characters."""
-    encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
-    print(line.encode(encoding, "replace").decode(encoding), flush=True)
+    file = sys.stderr if stream == "stderr" or line.startswith(prints.PREFIX) else sys.stdout
+    encoding = getattr(file, "encoding", None) or "utf-8"
+    print(line.removeprefix(prints.PREFIX).encode(encoding, "replace").decode(encoding), file=file, flush=True)
 
 
 def _is_removed(outcome: object) -> bool:
@@ -127,7 +129,7 @@ class AsyncCalls(Generic[R]):
         self._repeater = repeater
         self.jobs, self.key, self._origin = jobs, key, origin
         self._parameters, self._per_job, self._options = parameters, per_job, options
-        self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, int]()
+        self._followed, self._printed = asyncio.Semaphore(_FOLLOWED), dict[str, dict[object, int]]()
         jobs._use(dataclasses.replace(notice_for(key or jobs, options), ids=[job.id for job in jobs]))
         # The repeats that were read last, each with the positions of its calls.
         self._used: list[tuple[list[int], AsyncCalls[R]]] = []
@@ -325,28 +327,36 @@ class AsyncCalls(Generic[R]):
             follower.cancel()
             follower = None
         if self._options.get("prints", True) and not is_silent:
-            lines = _logs.of_first_attempt(job._transport, job.id) if is_first else job.logs()
+            read = _logs.of_first_attempt if is_first else functools.partial(_logs.lines, follow=False)
             with contextlib.suppress(asyncio.TimeoutError):
-                await asyncio.wait_for(follower or self._print(job, lines), _PRINTS_SECS)
+                await asyncio.wait_for(follower or self._print(job, read), _PRINTS_SECS)
         return job, result
 
     async def _follow(self, job: AsyncJob) -> None:
         await asyncio.sleep(_FOLLOW_AFTER_SECS)
         async with self._followed:
-            await self._print(job, job.logs(follow=True))
+            await self._print(job, functools.partial(_logs.lines, follow=True))
 
-    async def _print(self, job: AsyncJob, lines: AsyncGenerator[str, None]) -> None:
+    async def _print(self, job: AsyncJob, read: Callable[..., AsyncGenerator[str, None]]) -> None:
+        # Nothing is known about the options of fetched calls.
+        streams = [None] if has_one_log(self._options) or not self._origin else ["stdout", "stderr"]
+        counts = self._printed.setdefault(job.id, {})
+        await asyncio.gather(*(self._print_stream(read(job._transport, job.id, it), it, counts) for it in streams))
+
+    async def _print_stream(
+        self, lines: AsyncGenerator[str, None], stream: str | None, shown: dict[object, int]
+    ) -> None:
         """Skips the lines that an earlier wait has shown, and the tracebacks that the results have too."""
-        shown, number = self._printed.setdefault(job.id, 0), 0
+        number = 0
         with contextlib.suppress(CiroError):
             async with contextlib.aclosing(lines):
                 async for line in lines:
-                    if (number := number + 1) > shown:
-                        self._printed[job.id] = number
+                    if (number := number + 1) > shown.get(stream, 0):
+                        shown[stream] = number
                         # The last print may lack its line end.
                         printed, prefix, _ = line.partition(failure_log.PREFIX)
                         if printed or not prefix:
-                            _show(printable(printed))
+                            _show(printable(printed), stream)
 
     async def _origin_for(self, writes: bool) -> Origin | None:
         """It asks again for each job, because a repeat may begin while the results are read."""

@@ -32,7 +32,7 @@ from .earlier import Item
 from .job_options import COMMAND, IMAGE, context_now, job_options_of, platform_of, settings_of
 from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
-from .options import FunctionOptions, is_checked, price_within, saves
+from .options import FunctionOptions, has_one_log, is_checked, price_within, saves
 from .outages import Outages
 from .packages import bundle, choice, gpus
 from .repeats import Mark
@@ -321,6 +321,8 @@ class Launcher:
             context["aliases"] = aliases
         if work.captured.argument_classes:
             context["argument_classes"] = work.captured.argument_classes
+        if has_one_log(work.options):
+            context["has_one_log"] = True
         if work.pool:
             context["is_executor"], context["executor_id"] = True, work.pool.id if is_kept else ""
         return [{"name": CONTEXT, **await self._known.upload(json.dumps(context).encode())}] if context else []

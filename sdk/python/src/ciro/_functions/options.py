@@ -93,6 +93,10 @@ def may_share_process(options: FunctionOptions) -> bool:
     return not (is_compared(options) or saves(options) or has_parents)
 
 
+def has_one_log(options: FunctionOptions) -> bool:
+    return bool(options.get("keep_warm") or options.get("keep_warm_secs"))
+
+
 def is_checked(options: FunctionOptions) -> bool:
     return options.get("check") not in (None, False)
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import json
-import os
+
+from . import prints
 
 PREFIX = "[failed call] "
 # The log has so many different failures, and so many characters from each end of one.
@@ -28,11 +29,9 @@ def write(results: list[bytes]) -> None:
         lines += [f"Call {first} of {len(results)} in this job has failed{more}:", *text.splitlines()]
     if left_out := sum(len(calls) for _, calls in failures[FAILURES_MAX:]):
         lines.append(f"The log leaves out {left_out} more. The job's result has all failures.")
-    rest = "".join(f"{PREFIX}{line}\n" for line in lines).encode(errors="backslashreplace")
     # The function may have closed standard error.
     with contextlib.suppress(OSError):
-        while rest:
-            rest = rest[os.write(2, rest) :]
+        prints.write("".join(f"{PREFIX}{line}\n" for line in lines).encode(errors="backslashreplace"))
 
 
 def shortened(text: str) -> str:

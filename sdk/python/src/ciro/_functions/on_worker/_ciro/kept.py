@@ -39,7 +39,10 @@ class Worker:
         with open(os.devnull) as empty:
             os.dup2(empty.fileno(), 0)
 
-    def jobs(self) -> Iterator[Job]:
+    def jobs(self, is_kept: bool) -> Iterator[Job]:
+        """A process that is not kept has one job, without a mark."""
+        if not is_kept:
+            yield Job(b"", {}, self._jobs.read())
         while head := self._jobs.readline():
             mark, size = head.split()
             lines = (os.fsdecode(line).partition("=") for line in iter(lambda: self._jobs.readline()[:-1], b""))
@@ -98,13 +101,14 @@ class Child:
 
     def begin(self, order: object) -> bool:
         """False if the child has ended before."""
-        pipe = self._relay.open()
+        pipes = self._relay.open()
         with contextlib.suppress(ConnectionError):
             if self._exit_code is None:
-                socket.send_fds(self._pipes, [b"p"], [pipe])
+                socket.send_fds(self._pipes, [b"p"], pipes)
                 pickle.dump(order, self._orders)
                 self._orders.flush()
-        os.close(pipe)
+        for pipe in pipes:
+            os.close(pipe)
         return self._has_stepped()
 
     def wait(self) -> int:
@@ -141,7 +145,7 @@ class Child:
 def take_orders(orders: IO[bytes], pipes: socket.socket, steps: int, serve: Callable[[Any], None]) -> None:
     process = os.getpid()
     while orders.peek(1) and (order := pickle.load(orders)):  # type: ignore[attr-defined]
-        with prints.sent_to(socket.recv_fds(pipes, 1, 1)[1][0]):
+        with prints.sent_to(socket.recv_fds(pipes, 1, 2)[1]):
             os.write(steps, b"b")
             serve(order)
             # The function may have forked, and this is its child.

@@ -22,7 +22,9 @@ def entries() -> Iterator[os.DirEntry[str]]:
     left = ["."]
     while left:
         try:
-            found = [it for it in os.scandir(left.pop(0)) if not it.name.startswith(".ciro-") and it.path != "./outputs"]
+            found = [
+                it for it in os.scandir(left.pop(0)) if not it.name.startswith(".ciro-") and it.path != "./outputs"
+            ]
         except OSError:
             continue
         left += [entry.path for entry in found if entry.is_dir(follow_symlinks=False) and entry.name[0] != "."]

@@ -31,8 +31,11 @@ ASKS_TO_SAVE = ".ciro-save"
 
 
 def main(files: str, outputs: str) -> None:
-    if os.environ.pop("CIRO_KEEP_WARM", None):
-        serve_jobs(files, outputs)
+    os.chdir(files)
+    is_kept = bool(os.environ.pop("CIRO_KEEP_WARM", None))
+    # The client cannot know whether the worker keeps the process, so the log must have the same form.
+    if is_kept or loading.context().get("has_one_log"):
+        serve_jobs(files, outputs, is_kept)
         # The calls ran in a child, so this process has nothing to clean up. Python's own exit takes milliseconds.
         os._exit(0)
     settings, calls = pickle.load(sys.stdin.buffer)
@@ -63,7 +66,7 @@ def run_in_child(start: Callable[[int], Running], count: int, settings: Settings
         supervise(start, count, journal, settings["seconds"])
 
 
-def serve_jobs(files: str, outputs: str) -> None:
+def serve_jobs(files: str, outputs: str, is_kept: bool) -> None:
     """The jobs have the same settings, except for their time: the client adds their digest to the function's file."""
     from . import kept
 
@@ -83,7 +86,7 @@ def serve_jobs(files: str, outputs: str) -> None:
 
     children = kept.Children(serve, worker)
     os.environ.update({**kept.SHORT_SPINS, **os.environ})
-    for number, job in enumerate(worker.jobs()):
+    for number, job in enumerate(worker.jobs(is_kept)):
         settings, calls = pickle.loads(job.payload)
         if number == 0:
             prepare(files, outputs, settings)
@@ -93,7 +96,7 @@ def serve_jobs(files: str, outputs: str) -> None:
         run_in_child(functools.partial(start, order), len(calls), settings, journal)
         results = journal.results()
         failure_log.write(results)
-        if settings["writes"] or os.listdir(outputs):
+        if not is_kept or settings["writes"] or os.listdir(outputs):
             children.end()
             journal.deliver(outputs, journal.results(), written_files(settings, journal, writes))
             return
@@ -126,7 +129,6 @@ def prepare(files: str, outputs: str, settings: Settings) -> None:
     import json
 
     os.environ.update({**settings["env"], **json.loads(os.environ.pop("FUNCTION_SECRETS", "{}"))})
-    os.chdir(files)
     del sys.argv[1:]
     if not os.path.exists("outputs"):
         os.symlink(outputs, "outputs")

@@ -38,6 +38,8 @@ class Context(TypedDict, total=False):
     aliases: list[list[str]]
     # Jobs with different ones share no process either.
     argument_classes: str
+    # The function has `keep_warm`, so its prints have the form that `prints.py` describes.
+    has_one_log: bool
     # By the names of the loggers.
     log_levels: dict[str, int]
     # The client's variables that its script names.
