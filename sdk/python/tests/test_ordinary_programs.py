@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from conftest import running_apart
 from test_executor import OTHERS, others
+from test_pools_cases import last_release  # noqa: F401
 
 from ciro._functions import known_uploads
 
@@ -148,3 +149,36 @@ for n_jobs in [None, None, -1]:
 print(*Parallel({named})([delayed(is_on_worker)()]))"""
     out, said = program(text, python=OTHERS)
     assert (out.split(), said.count("pool.joblib(n_jobs=-1)")) == (["False", "False", "True", "False"], 1)
+
+
+KEYED = """
+import dataclasses, operator
+@dataclasses.dataclass
+class Row:
+    value: int
+    def twice(self): return 2 * self.value
+MISSING = object()
+def work(row, other): return row.twice() + (other is MISSING)
+own = client.function(work), [{"row": Row(1), "other": MISSING}]
+for number, (function, items) in enumerate([own, (client.function(operator.methodcaller("twice")), [Row(1)])]):
+    key = f"{os.getcwd()} {number}"
+    calls = function.map(items, key=key)
+    print(calls.jobs[0].id, function.repeat_failed(items, key=key), *calls)
+"""
+
+
+def test_a_keyed_map_continues_from_a_copy_of_its_script(program):
+    Path("copy").mkdir()
+    first, _ = program(KEYED)
+    assert " [3] 3\n" in first and program(KEYED, path="copy/other.py") == (first, "")
+
+
+@pytest.mark.parametrize("last_release", ["824fbcfa"], indirect=True)
+def test_a_keyed_map_whose_pickles_have_the_path_of_the_script_continues(program, last_release):  # noqa: F811
+    first, _ = program(KEYED, PYTHONPATH=last_release)
+    assert " [3] 3\n" in first and program(KEYED) == (first, "")
+
+
+def test_a_function_that_names_its_file_has_it_and_shares_its_globals_with_arguments(program):
+    text = "seen = []\ndef add(): seen.append(1)\ndef run(step): step(); return Path(__file__).name, seen\n"
+    assert program(f"{text}print(*client.function(run).remote(add))") == ("main.py [1]\n", "")

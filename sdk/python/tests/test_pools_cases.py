@@ -289,9 +289,10 @@ except ciro.ApiError as error:
 
 
 @pytest.fixture
-def last_release(tmp_path):
-    """The PYTHONPATH of its package."""
-    archived = subprocess.run(["git", "-C", ROOT, "archive", LAST_RELEASE, "sdk/python/src"], capture_output=True)
+def last_release(request, tmp_path):
+    """The PYTHONPATH of its package. A test may name another release."""
+    commit = getattr(request, "param", LAST_RELEASE)
+    archived = subprocess.run(["git", "-C", ROOT, "archive", commit, "sdk/python/src"], capture_output=True)
     if archived.returncode:
         pytest.skip("this checkout lacks the last release")
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archived.stdout, check=True)

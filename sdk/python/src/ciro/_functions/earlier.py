@@ -6,13 +6,14 @@ limit for the age of GPUs, see `gpus.resources_for`. The cluster compares everyt
 """
 
 import asyncio
+import hashlib
 import tarfile
 import tempfile
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
 from .._errors import ApiError, VerificationError
-from .._keyed import find_map
+from .._keyed import Keyed, find_map
 from .._results import Download
 from .._transport import Transport
 from .._uploads import digest_of
@@ -20,6 +21,7 @@ from .on_worker._ciro.settings import CONTEXT
 from .packages import bundle
 
 Item = dict[str, Any]
+FUNCTION = ".ciro-function"
 
 # The entries of the archive of packages that the client adds.
 _RUNNER = {"_ciro", "cloudpickle", "ciro_runner.py", "ciro.py"}
@@ -28,20 +30,25 @@ _RUNNER = {"_ciro", "cloudpickle", "ciro_runner.py", "ciro.py"}
 class Map(NamedTuple):
     """What its jobs were submitted with."""
 
+    jobs: Keyed
     # By their names.
     shared: dict[str, Item]
     resources: dict[str, Any]
+
+    def has(self, function: bytes) -> bool:
+        return str(self.shared.get(FUNCTION, {}).get("sha256")).endswith(hashlib.sha256(function).hexdigest())
 
 
 async def map_with(transport: Transport, key: str) -> Map | None:
     """None if the key has no job, or the cluster does not tell."""
     try:
-        if not (ids := (await find_map(transport, key)).kept()):
+        jobs = await find_map(transport, key)
+        if not (ids := jobs.kept()):
             return None
         fields = await transport.call("GET", f"/jobs/{ids[0]}/submission")
     except ApiError:
         return None
-    return Map({it["name"]: it for it in fields.get("shared", [])}, fields.get("resources") or {})
+    return Map(jobs, {it["name"]: it for it in fields.get("shared", [])}, fields.get("resources") or {})
 
 
 def context_in(shared: dict[str, Item]) -> list[Item]:

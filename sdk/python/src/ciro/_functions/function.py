@@ -36,6 +36,11 @@ def arguments_of(items: Iterable[Any]) -> Iterable[Arguments]:
     return (((), dict(item)) if isinstance(item, Mapping) else ((item,), {}) for item in items)
 
 
+def _pickles_with_paths(function: object, calls: list[Arguments]) -> tuple[bytes, list[object]]:
+    pickling = Pickling(has_paths=True)
+    return pickling.dump_function(function), [pickling.freeze(*it) for it in calls]
+
+
 class Wrapper(Generic[P, R]):
     """The part that the blocking wrapper has too."""
 
@@ -90,8 +95,10 @@ class Wrapper(Generic[P, R]):
         """Pickles everything now, in the caller's thread. The coroutine submits the jobs, or only finds them."""
         pickling, options, name = Pickling(), self._options, getattr(self._function, "__name__", "function")
         function, frozen, parameters, names = pickling.dump_function(self._function), [], [], None
+        given: list[Arguments] = []
         for args, kwargs in calls:
             names = names or self._positional_names(args, kwargs)
+            given.append((args, kwargs))
             frozen.append(pickling.freeze(args, kwargs))
             parameters.append(dict(zip(names, args, strict=False), **kwargs))
         if options.get("keep_warm"):
@@ -101,14 +108,19 @@ class Wrapper(Generic[P, R]):
 
         def work_for(places: Sequence[int], size: int | None = None) -> Work:
             size = size or group_size(len(places), batch, options)
-            groups = [[frozen[place] for place in places[at : at + size]] for at in range(0, len(places), size)]
-            return template._replace(groups=groups)
+
+            def with_pickles(function: bytes, frozen: list[object]) -> Work:
+                groups = [[frozen[place] for place in places[at : at + size]] for at in range(0, len(places), size)]
+                return template._replace(function=function, groups=groups)
+
+            work = with_pickles(function, frozen)
+            return work._replace(with_paths=lambda: with_pickles(*_pickles_with_paths(self._function, given)))
 
         def calls_of(launched: Launched, places: Sequence[int]) -> AsyncCalls[R]:
-            jobs, given = AsyncJobs(launched.jobs, name, progress, launched.key), [parameters[it] for it in places]
+            jobs, rows = AsyncJobs(launched.jobs, name, progress, launched.key), [parameters[it] for it in places]
             counts = MapSize(len(places), group_size(len(places), batch, options)).counts()
             again = Repeater(functools.partial(repeat, launched.key), compare)
-            return AsyncCalls(jobs, launched.key, given, counts, options, launched.origin, again)
+            return AsyncCalls(jobs, launched.key, rows, counts, options, launched.origin, again)
 
         async def repeat(first_key: str, places: Sequence[int], key: str) -> AsyncCalls[R]:
             mark = repeats.Mark(len(frozen), group_size(len(places), batch, options), list(places))

@@ -77,6 +77,8 @@ class Work(NamedTuple):
     is_single_call: bool = False
     # It is one job, and the caller waits for its result at once.
     is_awaited: bool = False
+    # Pickles it again as version 0.6.0 did, to continue a map of that or an earlier version.
+    with_paths: "Callable[[], Work] | None" = None
 
     def size(self) -> MapSize | None:
         return MapSize(sum(map(len, self.groups)), len(self.groups[0])) if self.groups else None
@@ -142,16 +144,18 @@ class Launcher:
 
     async def compare_repeat(self, work: Work, found: Keyed) -> None:
         """A repeat whose submission was interrupted has only its first jobs."""
-        if not await self._has_arguments(work._replace(groups=work.groups[: len(found.ids)]), found):
+        if not await self._has_arguments(work, found, len(found.ids)):
             detail = f"an earlier repeat of this map differs in {differences.ARGUMENTS}"
             advice = differences.advice_on_arguments(found.key, True, has_classes=False)
             raise CiroError("other_arguments", detail, advice)
 
-    async def _has_arguments(self, work: Work, found: Keyed) -> bool:
+    async def _has_arguments(self, work: Work, found: Keyed, jobs: int | None = None) -> bool:
         kept = found.kept()
         kind = (await self._transport.call("GET", f"/jobs/{kept[-1]}"))["type"] if kept else COMMAND
         settings = settings_of(work.options, kind, is_executor=False)
-        return await differences.has_arguments(self._transport, found, settings, work.groups)
+        if await differences.has_arguments(self._transport, found, settings, work.groups[:jobs]):
+            return True
+        return bool(work.with_paths and await self._has_arguments(work.with_paths(), found, jobs))
 
     def _origin_of(self, work: Work, own: OwnModules) -> Origin:
         writes = [Path(it).absolute() for it in written.names_of(work.options.get("writes", []))]
@@ -192,11 +196,12 @@ class Launcher:
         if options.get("keep_warm") and await self.has_level(_KEEP_WARM_LEVEL):
             fields["keep_warm_secs"] = seconds_of(options["keep_warm"])
         is_kept = "keep_warm_secs" in fields
-        machine = platform_of(options, kind)
+        machine, ending = platform_of(options, kind), _digest_of(settings) if is_kept else b""
+        work = await self._pickled_as(before, work, ending) if before else work
         packages, stamp = await self._store_packages(work, own, machine, before)
         fields["shared"] = [
             *fields.get("shared", []),
-            *await self._store_code(work, _digest_of(settings) if is_kept else b"", own, stamp),
+            *await self._store_code(work, ending, own, stamp),
             *(item for _, item in packages.files),
             *(earlier.context_in(before.shared) if before else await self._store_context(work, own, is_kept)),
         ]
@@ -208,6 +213,14 @@ class Launcher:
             fields["shared"].append({"name": work.mark.name(), **await self._known.upload(work.mark.content())})
         # The cluster may have accepted a job whose answer was lost, so a repetition must have the very same fields.
         return await _patiently(work, lambda: self._submit_calls(work, settings, fields, key))
+
+    async def _pickled_as(self, before: earlier.Map, work: Work, ending: bytes) -> Work:
+        older = work.with_paths() if work.with_paths else work
+        if (older.function, older.groups) == (work.function, work.groups) or not before.has(older.function + ending):
+            return work
+        if older.function == work.function and not await self._has_arguments(older, before.jobs, len(before.jobs.ids)):
+            return work
+        return work._replace(function=older.function, groups=older.groups)
 
     async def _submit_calls(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> list[AsyncJob]:
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
@@ -305,7 +318,7 @@ class Launcher:
         async def send_modules() -> Item:
             return await self._uploads.upload_file(await asyncio.to_thread(own.pack))
 
-        items = [{"name": ".ciro-function", **await self._known.upload(work.function + ending)}]
+        items = [{"name": earlier.FUNCTION, **await self._known.upload(work.function + ending)}]
         for large in sorted(work.large, key=lambda it: it.sha256):
             stored = await self._known.once(large.sha256, functools.partial(self._uploads.upload, large.content))
             items.append({"name": f".ciro-{large.sha256}", **stored})

@@ -5,7 +5,9 @@ import copy
 
 
 class Captured:
-    def __init__(self) -> None:
+    def __init__(self, has_paths: bool = False) -> None:
+        # The pickles have the path of the script, as those of version 0.6.0 and earlier do.
+        self.has_paths = has_paths
         # The modules that the code imports or uses, and those among them that its values come from.
         self.modules: set[str] = set()
         self.modules_of_values: set[str] = set()

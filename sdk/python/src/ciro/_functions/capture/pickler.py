@@ -2,7 +2,7 @@
 
 The same function gives the same bytes in every process and at every place of its script, so that `key=` finds its jobs
 again. For that, sets of texts are sorted, classes have no random ids, and code has neither its file nor its first line.
-A later release must give the same bytes too.
+Globals have `__file__` only if a function names it. A later release must be able to give the same bytes too.
 """
 
 import dis
@@ -98,13 +98,15 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
                 # An earlier pickle or copy of an instance has added it.
                 reduced[2][0].pop("__slotnames__", None)
         if isinstance(value, types.FunctionType):
+            if not self._captured.has_paths:
+                reduced[1][1].pop("__file__", None)
             _add_submodules(value, reduced[2][1])
             self._on_function(value, reduced[1][1], reduced[2][1])
         return reduced if number is None else _without_chance(reduced, number)
 
     def _on_function(self, function: types.FunctionType, namespace: dict[str, Any], state: dict[str, Any]) -> None:
         """`namespace` becomes the function's globals on the worker, and `state["__globals__"]` fills it."""
-        self.namespaces.setdefault(name_of(namespace), function.__globals__)
+        self.namespaces.setdefault(name_of(namespace, namespace.get("__file__")), function.__globals__)
 
     def _reduce_code(self, code: types.CodeType) -> Any:
         if code.co_filename not in self._captured.places:

@@ -28,8 +28,8 @@ _UNPICKLABLE = (TypeError, pickle.PicklingError)
 class Pickling:
     """For the function and all arguments of one submission."""
 
-    def __init__(self) -> None:
-        self.captured = Captured()
+    def __init__(self, has_paths: bool = False) -> None:
+        self.captured = Captured(has_paths)
         self._namespaces: dict[object, dict[str, Any]] = {}
         self._of_function: set[type] = set()
 
@@ -110,7 +110,8 @@ class _ArgumentPickler(Pickler):
         return super().persistent_id(value)
 
     def _on_function(self, function: types.FunctionType, namespace: dict[str, Any], state: dict[str, Any]) -> None:
-        if self.of_function.get(name_of(namespace), function.__globals__) is not function.__globals__:
+        name = name_of(namespace, namespace.get("__file__"))
+        if self.of_function.get(name, function.__globals__) is not function.__globals__:
             namespace[IS_OTHER] = True
 
 

@@ -9,7 +9,10 @@ MODELS = (
     'Call snapshot_download(NAME, local_dir="model") here, pass shared={"model": Path("model")}, and load it from '
     '"model" in a function with @functools.cache.'
 )
-FILES = 'Pass those that it reads in shared={"in": Path("in")}, and the directories that it fills in writes=["out"].'
+_FILES = (
+    'A worker does not have your files. Pass those that it reads in shared={"in": Path("in")}, and the directories '
+    f'that it fills in writes=["out"].\n{OR_RUN}'
+)
 _BY_CODE = {
     "timeout": "timeout_secs counts for all calls of a job together: raise it, or lower batch.",
     "cancelled": "The same key gives the same jobs. The map's repeat_failed() runs these calls again.",
@@ -30,7 +33,7 @@ _BY_SUMMARY = {
     r"cannot open shared object file": "The image lacks a system library: pass an image= that has it.",
     r"'function' object has no attribute '(remote|submit|map)'": "Jobs cannot start jobs: call the function directly.",
     r"^bdb.BdbQuit": "A worker has no terminal for breakpoint(). Call the function directly to debug it here.",
-    r"^FileNotFoundError|^OSError: Cannot save file into a non-existent directory": f"A worker does not have your files. {FILES}\n{OR_RUN}",
+    r"^FileNotFoundError|^OSError: Cannot save file into a non-existent directory": _FILES,
 }
 
 

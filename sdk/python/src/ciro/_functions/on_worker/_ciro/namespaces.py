@@ -6,5 +6,6 @@ from __future__ import annotations
 IS_OTHER = "__ciro_other__"
 
 
-def name_of(namespace: dict[str, object]) -> object:
-    return namespace.get("__name__"), namespace.get("__file__"), IS_OTHER in namespace
+def name_of(namespace: dict[str, object], file: object = None) -> object:
+    """Only the pickles of version 0.6.0 and earlier have a file."""
+    return namespace.get("__name__"), file, IS_OTHER in namespace
