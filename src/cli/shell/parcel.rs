@@ -38,7 +38,11 @@ pub(super) fn pack(view: &View, input: Option<&File>, now: Time, to: &File) -> R
     let mut entries = vec![entry(Path::new(NEWEST), Content::Empty, 0o600, newest)];
     entries.extend(input.map(|input| entry(Path::new(INPUT), Content::Open(input), 0o600, 0)));
     let mut first_names: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
-    // A directory comes after its entries, which would change its time and may need more than its mode allows.
+    // Unless it runs as root, BusyBox keeps the mode with which it has made a directory.
+    for (place, sent) in view.entries.iter().filter(|(_, sent)| sent.about.is_dir()) {
+        entries.push(entry(place, Content::Directory, sent.about.mode() & 0o7777 | 0o700, time_of(&sent.about)));
+    }
+    // A directory comes again after its entries, which would change its time and may need more than its mode allows.
     for (place, sent) in view.entries.iter().rev() {
         let mode = sent.about.mode() & 0o7777;
         let time = time_of(&sent.about);

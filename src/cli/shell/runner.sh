@@ -14,8 +14,9 @@
 list() { TZ=UTC0 find . -exec stat -c '%f %h %Y %u:%g %i %y|%n' {} +; }
 digests() { find . -type f -exec sha256sum {} +; }
 
+# Unless it runs as root, BusyBox ignores -p and applies the umask.
 unpack() {
-  tar -xpof "$work/files.tar" 2>"$work/errors" || { cat "$work/errors" >&2; return 1; }
+  (umask 0 && tar -xpof "$work/files.tar") 2>"$work/errors" || { cat "$work/errors" >&2; return 1; }
   list >"$result/before" && digests >"$work/digests"
 }
 
