@@ -3,7 +3,8 @@
 //! A line gives the local result, or is refused and changes nothing. Its path:
 //!
 //! 1. [`reading`] finds the texts and variables in it, and [`names`] the paths among them.
-//! 2. [`selection`] chooses the files that travel. The [`view`] says where each is on the worker, and [`parcel`] packs it.
+//! 2. [`selection`] chooses the files that travel, also among the [`products`] of earlier lines. The [`view`] says where
+//!    each is on the worker, and [`parcel`] packs it.
 //! 3. `runner.sh` runs the line, and makes a [`report`].
 //! 4. [`answer`] refuses the report if the line has missed its input or a [file](missing).
 //! 5. Otherwise it finds the [`changes`], checks them against the worker's [`rights`], for [`conflicts`] and for
@@ -27,6 +28,7 @@ mod missing;
 mod names;
 mod nested;
 mod parcel;
+mod products;
 mod reading;
 mod report;
 mod request;
@@ -127,6 +129,7 @@ async fn prepare(options: &Options, line: &Line, umask: u32, client: &Client) ->
         exported: variables::of_process(),
         of_job: variables_of(&spec),
         make: make::Make::parent(),
+        products: products::Products::of_user(&here).filter(|_| is_trusted),
         input: Input::of_process(options.stdin).await?,
         terms: Terms { is_trusted, is_compared: is_compared(&spec), drops_others: options.drop_others, umask },
     };

@@ -29,7 +29,8 @@ def state(directory):
 
 def environment(devnet, options=""):
     path = f"{os.environ['CIRO_BIN_DIR']}:{os.environ['PATH']}"
-    return {**os.environ, "PATH": path, "CIRO_NODE": ",".join(devnet.urls()), "CIRO_SH": options}
+    settings = {"CIRO_NODE": ",".join(devnet.urls()), "CIRO_SH": options, "XDG_CACHE_HOME": f"{os.getcwd()}-cache"}
+    return {**os.environ, "PATH": path, **settings}
 
 
 def run(env, *command, cwd="."):

@@ -355,6 +355,17 @@ def test_generated_dependency_files_rebuild_after_a_header_has_changed(env, opti
     assert not fixes or ignored or options != WHOLE_TREE
 
 
+def test_a_build_reads_its_own_ignored_products_and_is_quiet(env):
+    makefile = "all:\n\t@sh first.sh\n\t@sh -c 'cat paper.aux out/log' >paper\n\t@cc -E -P -I. a.c >a.i\n"
+    first = "mkdir -p out __pycache__; echo 1 | tee paper.aux out/log >__pycache__/a.pyc\n"
+    ignored = {".gitignore": "*.aux\nout/\n", ".git/config": "", "__pycache__/a.pyc": "old"}
+    plant("here", {"Makefile": makefile, "first.sh": first, "a.c": ""} | ignored)
+    for _ in range(2):
+        done = observe(["make", "SHELL=ciro-sh"], "here", env | {"CIRO_SH": shlex.join(WHOLE_TREE)})
+        assert (done.code, done.stderr) == (0, "")
+    assert (done.tree["paper"].content, done.tree["__pycache__/a.pyc"].content) == (b"1\n1\n", b"old")
+
+
 @ANY_WORKER
 def test_a_failed_line_shows_its_log_and_says_that_it_brings_no_files(env, options):
     done = at_once(env, {"in": "1\n"}, "echo before; sort --bogus in >out 2>log", options)
@@ -362,19 +373,40 @@ def test_a_failed_line_shows_its_log_and_says_that_it_brings_no_files(env, optio
     assert [line for line in done.stderr.splitlines() if "sort" not in line], done.stderr
 
 
+def guarded_shell():
+    """Returns the path of a `ciro-sh` that fails on the worker.
+
+    This worker has the client's programs, which others lack. There, `ciro-sh` would also try the default node.
+    """
+    guard = '[ -n "$CIRO_NODE" ] || { echo "ciro-sh was started on the worker" >&2; exit 127; }'
+    plant("bin", {"ciro-sh": file(f'#!/bin/bash\n{guard}\nexec "$CIRO_BIN_DIR/ciro-sh" "$@"\n', 0o755)})
+    return os.path.abspath("bin/ciro-sh")
+
+
 @NEEDS_TOOLS
 def test_a_real_tool_parallel_pipes_blocks_to_lines(env):
     """With `--pipe`, the line that parallel passes starts the shell again, by its absolute path."""
-    # This worker has the client's programs, which others lack. There, `ciro-sh` would also try the default node.
-    guard = '[ -n "$CIRO_NODE" ] || { echo "ciro-sh was started on the worker" >&2; exit 127; }'
-    plant("bin", {"ciro-sh": file(f'#!/bin/sh\n{guard}\nexec "$CIRO_BIN_DIR/ciro-sh" "$@"\n', 0o755)})
     plant("here", {})
-    env |= {"PARALLEL_SHELL": os.path.abspath("bin/ciro-sh")}
+    env |= {"PARALLEL_SHELL": guarded_shell()}
     script = "cd here && seq 1000 | parallel --pipe -k -N 400 wc -l"
     without = run(env, "sh", "-c", script)
     assert without.returncode != 0 and "--stdin" in without.stderr, without.stderr
     done = run(env | {"CIRO_SH": "--stdin"}, "sh", "-c", script)
     assert (done.returncode, done.stdout) == (0, "400\n400\n200\n"), done.stderr
+
+
+@NEEDS_TOOLS
+def test_a_real_tool_parallel_calls_an_exported_function(env):
+    plant("here", {"a b": "1\n2\n"})
+    env |= {"PARALLEL_SHELL": guarded_shell(), "CIRO_SH": shlex.join([*WHOLE_TREE, "--stdin"])}
+
+    def with_function(line):
+        return observe(["bash", "-c", f'turn() {{ tac "$1" >"$2"; }}; export -f turn; {line}'], "here", env)
+
+    done = with_function("parallel turn {} {}.out ::: * && seq 2 | parallel --pipe turn - piped")
+    assert (done.code, done.stderr) == (0, "")
+    assert done.tree["a b.out"].content == done.tree["piped"].content == b"2\n1\n"
+    assert "leave it out" in with_function("parallel --env turn turn {} other ::: *").stderr
 
 
 def snakemake(env, rule, tree):

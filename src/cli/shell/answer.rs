@@ -4,18 +4,19 @@
 //!
 //! * If the answer is refused, or the line has failed, no file is changed.
 //! * A line that has missed its input or a file is refused, whatever its exit code.
+//! * A refusal names all options that this answer shows to be needed, because each try is a job.
 
 use std::path::Path;
 
 use nix::fcntl::FlockArg;
 
-use super::changes::{self, Change, Edit, begins_with};
+use super::changes::{self, Change, Edit, also_needs, begins_with, refusal};
 use super::names::{below, shown};
 use super::report::{self, Listings, Report};
 use super::request::{Request, lock};
 use super::rights::Rights;
 use super::{deletions, missing, writing};
-use crate::error::{Failure, Kind};
+use crate::error::Failure;
 use crate::terminal::output::say;
 use crate::terminal::terminal_text::TerminalFilter;
 use crate::uploads::upload;
@@ -24,12 +25,21 @@ use crate::uploads::upload;
 const SHOWN_MAX: usize = 64 << 10;
 
 pub(super) fn take(request: &Request, report: &Report) -> Result<(), Failure> {
+    judge(request, report).map_err(|failure| also_needs(failure, &lacking_options(request, report).unwrap_or_default()))
+}
+
+/// `None` if no option allows the changes.
+fn lacking_options(request: &Request, report: &Report) -> Option<Vec<String>> {
+    let view = request.snapshot.view();
+    let rights = Rights::new(&request.names, view, request.terms);
+    let changes = rights.kept(changes::find(view, report, &report.listings().ok()??).ok()?).ok()?;
+    Some([rights.lacking_options(&changes), request.snapshot.lacking_options(&changes)].concat())
+}
+
+fn judge(request: &Request, report: &Report) -> Result<(), Failure> {
     if request.withholds_input && report.has_read_input() {
-        return Err(Failure::new(
-            Kind::Failed,
-            "the line reads standard input, which was not sent, so nothing was written",
-        )
-        .hint("send it with --stdin, or add </dev/null"));
+        let fix = "send it with --stdin, or add </dev/null";
+        return Err(refusal("the line", "reads standard input, which was not sent", fix));
     }
     let listings = if report.status == 0 { report.listings()? } else { report.listings().unwrap_or_default() };
     let logs = listings.as_ref().map(|listings| error_files(request, report, listings)).unwrap_or_default();
@@ -53,18 +63,22 @@ fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), 
     let (snapshot, view) = (&request.snapshot, request.snapshot.view());
     let _lock = lock(view.here(), FlockArg::LockExclusive);
     let now = writing::now_on_disk(view.here()).map_err(upload::no_temporary)?;
-    let changes = changes::find(view, report, listings)?;
     let rights = Rights::new(&request.names, view, request.terms);
-    let changes = rights.allowed(changes)?;
-    let mut changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
-    rights.check_appended(&changes)?;
+    let mut changes = rights.kept(changes::find(view, report, listings)?)?;
+    // No option allows such a deletion, so it is named first.
     deletions::check(&changes, &request.names, request.reading.may_copy, view)?;
+    rights.allow(&mut changes)?;
+    let mut changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
     if request.terms.is_trusted && !request.terms.is_compared {
         changes::note_renames(&mut changes, listings);
     }
     let removed = deletions::removed_by_name(&request.names, view);
     let keeps_file = |place: &Path| rights.is_target(place) && !removed.contains(place);
-    writing::write(&changes, snapshot.time_of_outputs(&changes, now), &keeps_file)
+    writing::write(&changes, snapshot.time_of_outputs(&changes, now), &keeps_file)?;
+    if let Some(products) = &snapshot.selection.products {
+        changes.iter().for_each(|change| _ = products.note(change));
+    }
+    Ok(())
 }
 
 /// The names and the new text of the files to which the line may have redirected errors.
@@ -89,10 +103,8 @@ fn error_files(request: &Request, report: &Report, listings: &Listings) -> Vec<(
 fn show(name: &str, text: &[u8]) {
     let end = &text[text.len().saturating_sub(SHOWN_MAX)..];
     if !end.is_empty() && !end.contains(&0) {
-        say(&format!(
-            "ciro-sh: the line has written this to {name}:\n{}",
-            TerminalFilter::default().push(end).trim_end()
-        ));
+        let end = TerminalFilter::default().push(end);
+        say(&format!("ciro-sh: the line has written this to {name}:\n{}", end.trim_end()));
     }
 }
 
@@ -105,11 +117,8 @@ fn say_what_is_dropped(request: &Request, report: &Report, listings: &Listings) 
 }
 
 fn warn_of_worker(request: &Request) {
-    for path in request.names.left_on_worker() {
-        say(&format!(
-            "ciro-sh: warning: {} is a path of the worker, and what is written there stays there",
-            shown(path)
-        ));
+    for path in request.names.left_on_worker().map(|path| shown(path)) {
+        say(&format!("ciro-sh: warning: {path} is a path of the worker, and what is written there stays there"));
     }
     if request.reading.leaves_process {
         say("ciro-sh: warning: the line does not wait for a command after &, whose files may be missing");

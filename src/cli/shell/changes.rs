@@ -12,12 +12,16 @@ use std::path::{Component, Path, PathBuf};
 use ciro_base::hash;
 use nix::unistd::{AccessFlags, eaccess};
 
+use super::names::{OR_RUN, is_cache};
 use super::parcel::{HARD_LINKS, INPUT, NEWEST};
 use super::report::{self, ENDED, EntryKind, Listed, Listings, Report, STARTED};
 use super::view::{Entry, TREE, Time, View, time_of};
 use crate::error::{Failure, Kind};
 
 pub(super) const LOCAL_SHELL: &str = "run this line with a local shell";
+
+/// The fix for what `ciro run` does not send or bring back either.
+pub(super) const ONLY_HERE: &str = "only a local shell can run this line";
 
 #[derive(Debug)]
 pub(super) struct Change {
@@ -60,17 +64,32 @@ struct Comparison<'a> {
 }
 
 pub(super) fn refusal(name: &str, why: &str, fix: &str) -> Failure {
-    Failure::new(Kind::Failed, format!("{name} {why}, so nothing was written")).hint(fix)
+    Failure::new(Kind::Failed, format!("{name} {why}, so nothing was written")).hint(or_run(fix))
+}
+
+pub(super) fn or_run(fix: &str) -> String {
+    if fix.ends_with(ONLY_HERE) { fix.to_owned() } else { format!("{fix}{OR_RUN}") }
+}
+
+/// Adds the options that the hint does not name yet, so that one more try is enough.
+pub(super) fn also_needs(failure: Failure, options: &[String]) -> Failure {
+    let Some(fix) = failure.hint.as_ref().map(|hint| hint.trim_end_matches(OR_RUN)) else { return failure };
+    let is_new = |option: &&String| !format!("{fix} ").contains(&format!("{option} "));
+    let further = Vec::from_iter(options.iter().filter(is_new).map(String::as_str)).join(" ");
+    if further.is_empty() || fix.ends_with(ONLY_HERE) {
+        return failure;
+    }
+    Failure { hint: Some(or_run(&format!("{fix}. The line also needs {further}"))), ..failure }
 }
 
 /// The changes in the order of their places, so each directory comes before its entries.
 pub(super) fn find(view: &View, report: &Report, listings: &Listings) -> Result<Vec<Change>, Failure> {
     let comparison = Comparison { view, report, listings };
     let mut changes = Vec::new();
-    for place in view.entries.keys().filter(|place| !listings.after.contains_key(*place)) {
+    for place in view.entries.keys().filter(|place| !listings.after.contains_key(*place) && !is_cache(place)) {
         changes.push(comparison.change(place, Edit::Remove)?);
     }
-    for (place, listed) in listings.after.iter().filter(|(place, _)| !is_of_runner(place)) {
+    for (place, listed) in listings.after.iter().filter(|(place, _)| !is_of_runner(place) && !is_cache(place)) {
         changes.extend(comparison.compare(place, listed)?);
     }
     if listings.after.keys().any(|place| place.starts_with(HARD_LINKS) && report.file(place).is_some()) {
@@ -139,15 +158,8 @@ impl Comparison<'_> {
         if place == Path::new(TREE) && edit != Edit::Adjust || is_root && !self.view.entries.contains_key(place) {
             return Err(outside());
         }
-        Ok(Change {
-            place: place.to_owned(),
-            local,
-            edit,
-            mode: None,
-            time: None,
-            is_other_file: false,
-            renamed_from: None,
-        })
+        let place = place.to_owned();
+        Ok(Change { place, local, edit, mode: None, time: None, is_other_file: false, renamed_from: None })
     }
 
     fn edit(&self, place: &Path, listed: &Listed, sent: Option<&Entry>) -> Result<Edit, Failure> {
@@ -185,7 +197,7 @@ impl Comparison<'_> {
                 Err(refusal(&self.view.shown(place), "is read-only here, and the worker is root", "make it writable"))
             }
             Some(_) if old.about.mode() & 0o6000 != 0 => {
-                Err(refusal(&self.view.shown(place), "has a setuid or setgid bit, and was written", LOCAL_SHELL))
+                Err(refusal(&self.view.shown(place), "has a setuid or setgid bit, and was written", ONLY_HERE))
             }
             Some(file) => Ok(Edit::Write(file)),
             // Another file with the same bytes has replaced a hard link.
@@ -200,18 +212,18 @@ impl Comparison<'_> {
             return Err(report::incomplete());
         }
         let known_names = before.filter(|_| *edit == Edit::Adjust).map_or(1, |before| before.names);
-        let refuse = |why| Err(refusal(&self.view.shown(place), why, LOCAL_SHELL));
+        let refuse = |why, fix| Err(refusal(&self.view.shown(place), why, fix));
         // A new entry may take its group and the setgid bit from its directory.
         let above = parent.and_then(|parent| self.listings.after.get(parent));
         let inherited = above.filter(|_| listed.kind == EntryKind::Directory).map_or(0, |above| above.mode & 0o2000);
         let has_usual_bits = listed.mode & 0o7000 == before.map_or(inherited, |before| before.mode & 0o7000);
         let usual = || [self.listings.after.get(Path::new(ENDED)), before, above].into_iter().flatten();
         if listed.kind != EntryKind::Directory && listed.names > known_names {
-            return refuse("is a hard link that was made or written");
+            return refuse("is a hard link that was made or written", LOCAL_SHELL);
         } else if !has_usual_bits && (before.is_some() || parent.is_some()) {
-            return refuse("has got or lost a setuid, setgid or sticky bit");
+            return refuse("has got or lost a setuid, setgid or sticky bit", ONLY_HERE);
         } else if usual().all(|it| it.user != listed.user) || usual().all(|it| it.group != listed.group) {
-            return refuse("has got another owner or group");
+            return refuse("has got another owner or group", ONLY_HERE);
         }
         Ok(())
     }

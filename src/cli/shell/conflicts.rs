@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::changes::{Change, Edit, LOCAL_SHELL, refusal};
-use super::names::Names;
+use super::names::{CACHE, Names};
 use super::reading::{Role, Verb};
 use super::selection::Selection;
 use super::view::{TREE, Time, View, is_same_version, time_of};
@@ -111,6 +111,13 @@ impl Snapshot {
         Ok(remaining)
     }
 
+    /// The options that send the files which these changes would replace unseen.
+    pub fn lacking_options(&self, changes: &[Change]) -> Vec<String> {
+        let is_known = |place| self.view().entries.contains_key(place) || self.overwritten.contains_key(place);
+        let unseen = changes.iter().filter(|change| !is_known(&change.place) && change.local.is_file());
+        self.selection.options_for(unseen.filter_map(|change| change.place.strip_prefix(TREE).ok()))
+    }
+
     /// Several lines may run `mkdir -p out` at once, but only one may succeed with `mkdir lock`.
     fn may_exist(&self, change: &Change) -> bool {
         change.edit == Edit::MakeDirectory && !self.must_be_new.contains(&change.place)
@@ -139,12 +146,9 @@ impl Snapshot {
             return Ok(());
         }
         let mut entries = change.local.read_dir().into_iter().flatten().flatten();
-        match entries.find(|entry| !removed.contains(&entry.path())) {
-            Some(left) => {
-                Err(self.unseen(&change.place.join(left.file_name()), "was not sent, but its directory was deleted"))
-            }
-            None => Ok(()),
-        }
+        let left = entries.find(|entry| !removed.contains(&entry.path()) && entry.file_name() != CACHE);
+        let Some(left) = left else { return Ok(()) };
+        Err(self.unseen(&change.place.join(left.file_name()), "was not sent, but its directory was deleted"))
     }
 
     fn unseen(&self, place: &Path, why: &str) -> Failure {

@@ -21,7 +21,7 @@ pub(super) fn check(changes: &[Change], names: &Names, may_copy: bool, view: &Vi
     // A line that names the worker's home may have put its backup there.
     let is_lost = |change: &&Change| match &change.edit {
         Edit::Remove => !is_directory(change),
-        Edit::Write(file) => names.has_home() && change.local.exists() && !begins_with(file, &change.local),
+        Edit::Write(file) => names.has_home() && change.local.is_file() && !begins_with(file, &change.local),
         _ => false,
     };
     let lost = Vec::from_iter(changes.iter().filter(is_lost));
@@ -36,8 +36,8 @@ pub(super) fn check(changes: &[Change], names: &Names, may_copy: bool, view: &Vi
         if change.edit != Edit::Remove {
             return Err(refusal(&name, "was overwritten, and a copy in ~ would stay on the worker", LOCAL_SHELL));
         }
-        let fix = format!("delete it in a line that runs only rm, or {LOCAL_SHELL}");
-        return Err(refusal(&name, "was deleted, and no copy of it has come back", &fix));
+        let fix = "let the line keep it, as gzip -k does, and delete it in a line that runs only rm";
+        return Err(refusal(&name, "was deleted, and no copy of it has come back", fix));
     }
     Ok(())
 }

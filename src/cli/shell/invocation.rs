@@ -54,7 +54,7 @@ pub(super) struct Options {
     pub remote: Remote,
 }
 
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Line {
     /// The shell and its flags, among them `-c`.
     pub shell: Vec<String>,

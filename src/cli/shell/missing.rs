@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
-use super::changes::{LOCAL_SHELL, refusal};
+use super::changes::{also_needs, refusal};
 use super::names::{Names, shown};
 use super::selection::Selection;
 use crate::error::Failure;
@@ -52,25 +52,18 @@ pub(super) fn check(errors: &[u8], names: &Names, selection: &Selection) -> Resu
     let errors = String::from_utf8_lossy(errors);
     let messages = BTreeSet::from_iter(errors.lines().filter_map(without_phrases).take(MESSAGES_MAX));
     let texts = BTreeSet::from_iter(messages.iter().flat_map(|message| paths_in(message)));
-    if texts.is_empty() {
-        return Ok(());
-    }
     let view = &selection.view;
-    for directory in directories(names, view.here()) {
-        for path in texts.iter().map(|text| normal(&directory.join(text))) {
-            let is_outside = path.starts_with("..");
-            let is_lacking = path.file_name().is_some() && (is_outside || !view.has(&path));
-            if is_lacking && view.here().join(&path).exists() {
-                let fix = if is_outside {
-                    format!("start in a directory above it, or {LOCAL_SHELL}")
-                } else {
-                    selection.fix_for(&path)
-                };
-                return Err(refusal(&shown(&path), "exists here, but was not sent and is missing on the worker", &fix));
-            }
-        }
-    }
-    Ok(())
+    let is_lacking = |path: &PathBuf| {
+        path.file_name().is_some() && (path.starts_with("..") || !view.has(path)) && view.here().join(path).exists()
+    };
+    let directories = if texts.is_empty() { BTreeSet::new() } else { directories(names, view.here()) };
+    let paths = directories.iter().flat_map(|directory| texts.iter().map(|text| normal(&directory.join(text))));
+    let lacking = Vec::from_iter(paths.filter(is_lacking));
+    let Some(path) = lacking.first() else { return Ok(()) };
+    let fix = if path.starts_with("..") { "start in a directory above it".to_owned() } else { selection.fix_for(path) };
+    let failure = refusal(&shown(path), "exists here, but was not sent and is missing on the worker", &fix);
+    let inside = lacking.iter().map(PathBuf::as_path).filter(|path| !path.starts_with(".."));
+    Err(also_needs(failure, &selection.options_for(inside)))
 }
 
 /// The rest of a message that has a phrase. A file named `directory` is not the one that is missing.

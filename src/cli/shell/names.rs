@@ -12,6 +12,12 @@ use super::reading::{Mention, Origin, Role, Verb};
 use super::words::is_name;
 use crate::error::{Failure, printable};
 
+/// Python makes this directory again when it needs it, so no line is refused for it, and none changes it.
+pub(super) const CACHE: &str = "__pycache__";
+
+/// The last line of a refusal, unless a run would fail for the same reason.
+pub(super) const OR_RUN: &str = "\n       `ciro run` can instead run the whole program unchanged on one machine";
+
 #[derive(Debug)]
 pub(super) struct Name {
     pub path: PathBuf,
@@ -59,13 +65,8 @@ impl Names {
         if let Some(at) = text.iter().position(|byte| *byte == b'=') {
             let is_key = text.starts_with(b"--") || is_name(&text[..at]);
             let is_argument = mention.role == Role::Argument && is_key && !text[at + 1..].starts_with(b"-");
-            self.add_text(
-                &text[at + 1..],
-                if is_argument { Role::Argument } else { Role::Other },
-                is_sent,
-                mention,
-                here,
-            )?;
+            let role = if is_argument { Role::Argument } else { Role::Other };
+            self.add_text(&text[at + 1..], role, is_sent, mention, here)?;
         }
         match text {
             [b'-', b'I' | b'L', path @ ..] => self.add_text(path, Role::Other, is_sent && is_trusted, mention, here),
@@ -161,6 +162,10 @@ fn is_elsewhere(directory: &Path) -> bool {
     directory.components().any(|part| part != Component::CurDir)
 }
 
+pub(super) fn is_cache(path: &Path) -> bool {
+    path.iter().any(|part| part == CACHE)
+}
+
 pub(super) fn shown(path: &Path) -> String {
     if path.as_os_str().is_empty() { ".".to_owned() } else { printable(&path.to_string_lossy()) }
 }
@@ -173,5 +178,5 @@ pub(super) fn below(path: &Path) -> Option<PathBuf> {
 
 fn outside(path: &Path) -> Failure {
     Failure::usage(format!("a worker cannot find {}", shown(path)))
-        .hint("use relative paths that stay in this directory, and start in a directory above all the files")
+        .hint(format!("use relative paths that stay in this directory, and start above all the files{OR_RUN}"))
 }

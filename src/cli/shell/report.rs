@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use ciro_blobs::outputs::NOTICE;
 
-use super::names::below;
+use super::names::{OR_RUN, below};
 use super::view::{SECOND, Time};
 use crate::error::{Failure, Kind};
 
@@ -82,7 +82,7 @@ impl Report {
     pub fn listings(&self) -> Result<Option<Listings>, Failure> {
         if self.directory.join(NOTICE).exists() {
             return Err(Failure::new(Kind::Failed, "the worker could not return all files, so nothing was written")
-                .hint("let the line write fewer or smaller files, or run it with a local shell"));
+                .hint(format!("let the line write fewer or smaller files{OR_RUN}")));
         } else if self.directory.join("empty").exists() {
             return Ok(None);
         }

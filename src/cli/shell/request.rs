@@ -13,13 +13,14 @@ use super::input::Input;
 use super::invocation::{Line, Options};
 use super::make::{self, Make};
 use super::missing::PHRASES;
-use super::names::Names;
+use super::names::{Names, OR_RUN};
+use super::products::Products;
 use super::reading::{self, Reading};
 use super::rights::Terms;
 use super::selection::Selection;
 use super::variables::{self, Environment};
 use super::words::{is_name, quoted};
-use super::{parcel, writing};
+use super::{nested, parcel, writing};
 use crate::error::{Failure, cannot};
 use crate::terminal::output::say;
 use crate::uploads::upload;
@@ -42,6 +43,7 @@ pub(super) struct Surroundings<'a> {
     /// The names of the variables and secrets that the job has.
     pub of_job: Vec<String>,
     pub make: Option<Make>,
+    pub products: Option<Products>,
     pub input: Input,
     pub terms: Terms,
 }
@@ -77,6 +79,7 @@ impl Request {
         let here = around.here;
         let _lock = lock(here, FlockArg::LockShared);
         let now = writing::now_on_disk(here).map_err(upload::no_temporary)?;
+        let line = &nested::with_functions(line, &around.exported, here);
         let is_recipe = around.make.as_ref().is_some_and(|make| make.uses_one_shell(&line.text));
         let text = if is_recipe { make::without_prefixes(&line.text) } else { line.text.clone() };
         let mut passed = variables::passed(&options.variables, &around.exported)?;
@@ -85,14 +88,14 @@ impl Request {
         line.shell.iter().for_each(|flag| reading.note_option(flag));
         if reading.widens_wildcards && reading.has_wildcard && options.inputs.is_empty() {
             return Err(Failure::usage("the line changes what wildcards match, so its files are not known")
-                .hint("send the directory that they search with --in"));
+                .hint(format!("send the directory that they search with --in{OR_RUN}")));
         }
         variables::complete(&mut passed, &reading, &around.exported, &around.of_job, around.make.as_ref())?;
         let mut names = Names::of_options(&options.inputs, &options.results, here)?;
         for mention in &reading.mentions {
             names.add(mention, around.terms.is_trusted, here)?;
         }
-        let selection = Selection::of(&names, options.job.excluded(), here)?;
+        let selection = Selection::of(&names, options.job.excluded(), around.products.as_ref(), here)?;
         let snapshot = Snapshot::new(selection, &names, reading.has_noclobber, now);
         let archive = pack(&snapshot, &names, &around.input)?;
         let script = script(&command(line, &text, &reading, around), &passed, around)?;

@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::changes::{Change, Edit, LOCAL_SHELL, When, begins_with, refusal};
+use super::changes::{Change, Edit, ONLY_HERE, When, begins_with, refusal};
 use super::names::Names;
 use super::reading::Role;
-use super::view::{TREE, View};
+use super::view::{TREE, View, is_same_version};
 use super::words::quoted;
 use crate::error::Failure;
 use crate::terminal::output::say;
@@ -23,6 +23,9 @@ use crate::uploads::tree::is_private;
 /// Make, Snakemake and Python run such files if they find them, and `.ciroignore` decides what the next line sends.
 const RUN_NAMES: [&str; 4] = ["makefile", "gnumakefile", "snakefile", ".ciroignore"];
 const RUN_EXTENSIONS: [&str; 10] = ["mk", "mak", "make", "smk", "py", "pyc", "pyw", "pyd", "pth", "so"];
+
+/// For more paths than these, a hint names the whole directory.
+const NAMED_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Terms {
@@ -79,40 +82,52 @@ impl<'a> Rights<'a> {
         }
     }
 
-    /// The changes that are to be made. If one is not allowed, none is.
-    pub fn allowed(&self, mut changes: Vec<Change>) -> Result<Vec<Change>, Failure> {
+    /// The changes that are not dropped. It fails if one is private.
+    pub fn kept(&self, mut changes: Vec<Change>) -> Result<Vec<Change>, Failure> {
         // Each new entry changes the time of its directory.
         changes.retain(|change| !self.is_touched_directory(change) || self.may_touch(&change.place));
-        let (mut named, others): (Vec<_>, Vec<_>) = changes.into_iter().partition(|change| self.is_named(change));
-        for change in &named {
-            self.check(change)?;
-        }
         // To drop one half of a rename would lose the file.
-        let removes = named.iter().chain(&others).any(|change| change.edit == Edit::Remove);
-        let other = others.iter().find(|other| other.edit != Edit::MakeDirectory).or(others.first());
-        if let Some(other) = other.filter(|_| removes || !self.terms.drops_others) {
-            self.check_privacy(other)?;
-            return Err(self.ungranted(other, "is not named by the line"));
+        let removes = changes.iter().any(|change| change.edit == Edit::Remove);
+        changes.retain(|change| self.is_named(change) || removes || !self.terms.drops_others);
+        match changes.iter().find(|it| is_private(if it.place.starts_with(TREE) { &it.place } else { &it.local })) {
+            Some(change) => Err(refusal(&self.view.shown(&change.place), "is private", ONLY_HERE)),
+            None => Ok(changes),
         }
-        if !self.terms.is_trusted {
-            named.iter_mut().for_each(|change| self.limit_mode(change));
-        }
-        Ok(named)
     }
 
-    /// Fails if a stranger has done more to a target of `>>` than to lengthen it. The files here must be those that were sent.
-    pub fn check_appended(&self, changes: &[Change]) -> Result<(), Failure> {
-        let may_replace =
-            |place| self.terms.is_trusted || self.overwritten.contains(place) || covers(&self.results, place);
-        for change in changes.iter().filter(|it| self.appended.contains(&it.place) && !may_replace(&it.place)) {
-            let Ok(old) = change.local.metadata() else { continue };
-            let keeps_text = !matches!(&change.edit, Edit::Write(file) if !begins_with(file, &change.local));
-            let keeps_mode = change.mode.is_none_or(|mode| mode == old.mode() & 0o777);
-            if !keeps_text || !keeps_mode || matches!(change.time, Some(When::At(_))) {
-                return Err(self.ungranted(change, "was changed in another way than by appending"));
-            }
+    /// Fails unless all changes are allowed, and limits the modes of a stranger.
+    pub fn allow(&self, changes: &mut [Change]) -> Result<(), Failure> {
+        let refused = changes.iter().filter_map(|change| Some((change, self.objection(change)?)));
+        if let Some((change, why)) = refused.min_by_key(|(change, _)| change.edit == Edit::MakeDirectory) {
+            let options = self.lacking_options(changes).join(" ");
+            let fix = if options.is_empty() { "--out for the link to it" } else { &options };
+            return Err(refusal(
+                &self.view.shown(&change.place),
+                why,
+                &format!("if the line should do that, add {fix}"),
+            ));
+        } else if !self.terms.is_trusted {
+            changes.iter_mut().for_each(|change| self.limit_mode(change));
         }
         Ok(())
+    }
+
+    /// The options with which all these changes are allowed.
+    pub fn lacking_options(&self, changes: &[Change]) -> Vec<String> {
+        let needs_trust =
+            !self.terms.is_trusted && changes.iter().any(|it| matches!(it.edit, Edit::Remove | Edit::MakeLink(_)));
+        let mut results = BTreeSet::new();
+        for change in changes.iter().filter(|it| self.objection(it).is_some() && !(needs_trust && self.is_named(it))) {
+            let argument = change.place.ancestors().find(|it| self.arguments.contains(*it) && it.iter().count() > 1);
+            if change.place.starts_with(TREE) && !covers(&results, &change.place) {
+                results.insert(argument.unwrap_or(&change.place).to_owned());
+            }
+        }
+        if results.len() > NAMED_MAX {
+            return ["--trusted", "--in .", "--out ."].map(String::from).into();
+        }
+        let results = results.iter().map(|place| format!("--out {}", quoted(&self.view.shown(place))));
+        needs_trust.then(|| "--trusted".to_owned()).into_iter().chain(results).collect()
     }
 
     pub fn is_target(&self, place: &Path) -> bool {
@@ -137,26 +152,29 @@ impl<'a> Rights<'a> {
         names(&self.words) || names(&self.results)
     }
 
-    fn check(&self, change: &Change) -> Result<(), Failure> {
-        self.check_privacy(change)?;
-        let name = self.view.shown(&change.place);
-        let fix = format!("use --trusted, or {LOCAL_SHELL}");
+    /// Why the worker may not make this change.
+    fn objection(&self, change: &Change) -> Option<&'static str> {
         match &change.edit {
-            _ if self.terms.is_trusted => Ok(()),
-            Edit::Remove => Err(refusal(&name, "was deleted or renamed, which only a trusted worker may do", &fix)),
-            Edit::MakeLink(_) => Err(refusal(&name, "is a link, which only a trusted worker may make", &fix)),
-            _ if covers(&self.results, &change.place) || self.is_granted(change) => Ok(()),
-            _ if change.local.exists() => Err(self.ungranted(change, "may be replaced only by a trusted worker")),
-            _ => Err(self.ungranted(change, "may be created only by a trusted worker")),
+            _ if !self.is_named(change) => Some("is not named by the line"),
+            _ if self.terms.is_trusted => None,
+            Edit::Remove => Some("was deleted or renamed, which only a trusted worker may do"),
+            Edit::MakeLink(_) => Some("is a link, which only a trusted worker may make"),
+            _ if covers(&self.results, &change.place) => None,
+            _ if self.exceeds_appending(change) => Some("was changed in another way than by appending"),
+            _ if self.is_granted(change) => None,
+            _ if change.local.exists() => Some("may be replaced only by a trusted worker"),
+            _ => Some("may be created only by a trusted worker"),
         }
     }
 
-    fn check_privacy(&self, change: &Change) -> Result<(), Failure> {
-        let path = if change.place.starts_with(TREE) { &change.place } else { &change.local };
-        if is_private(path) {
-            return Err(refusal(&self.view.shown(&change.place), "is private", LOCAL_SHELL));
-        }
-        Ok(())
+    /// Whether a target of `>>` has not only grown. One that has changed here is refused later, as a conflict.
+    fn exceeds_appending(&self, change: &Change) -> bool {
+        let only_appends = self.appended.contains(&change.place) && !self.overwritten.contains(&change.place);
+        let Some(sent) = self.view.entries.get(&change.place).filter(|_| only_appends) else { return false };
+        let keeps_text = !matches!(&change.edit, Edit::Write(file) if !begins_with(file, &change.local));
+        let keeps_mode = change.mode.is_none_or(|mode| mode == sent.about.mode() & 0o777);
+        let is_as_sent = change.local.symlink_metadata().is_ok_and(|now| is_same_version(&sent.about, &now));
+        is_as_sent && (!keeps_text || !keeps_mode || matches!(change.time, Some(When::At(_))))
     }
 
     /// Whether the text of the line lets a stranger make this change.
@@ -179,24 +197,6 @@ impl<'a> Rights<'a> {
             Edit::Adjust => is_argument && change.mode.is_none() && matches!(change.time, Some(When::During(_))),
             Edit::Remove | Edit::MakeLink(_) => false,
         }
-    }
-
-    fn ungranted(&self, change: &Change, why: &str) -> Failure {
-        let name = self.view.shown(&change.place);
-        let directory =
-            change.place.ancestors().find(|above| self.arguments.contains(*above) && above.iter().count() > 1);
-        let result = quoted(&self.view.shown(directory.unwrap_or(&change.place)));
-        let fix = match change.place.starts_with(TREE) {
-            true if self.terms.is_trusted => {
-                format!("allow it with --out {}, or all files with --in . --out .", result)
-            }
-            true if change.edit == Edit::Remove => format!("use --trusted --out {}", result),
-            true => {
-                format!("if the line should write it, add --out {}. For make, use --trusted --in . --out .", result)
-            }
-            false => format!("name the link to it with --out, or {LOCAL_SHELL}"),
-        };
-        refusal(&name, why, &fix)
     }
 
     /// A stranger adds no permission that the umask takes away.

@@ -2,6 +2,7 @@
 
 mod compared;
 mod lines;
+mod programs;
 mod stranger;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::input::Input;
+use super::products::Products;
 use super::report::Report;
 use super::request::{ARCHIVE, Request, Surroundings};
 use super::rights::Terms;
@@ -30,6 +32,7 @@ type State = BTreeMap<PathBuf, (Vec<u8>, u32, Time)>;
 struct Project {
     top: TempDir,
     here: PathBuf,
+    cache: TempDir,
     exported: Environment,
 }
 
@@ -39,7 +42,7 @@ impl Project {
         let top = tempfile::tempdir().unwrap();
         let here = top.path().canonicalize().unwrap().join("here");
         fs::create_dir(&here).unwrap();
-        let project = Self { top, here, exported: Environment::new() };
+        let project = Self { top, here, cache: tempfile::tempdir().unwrap(), exported: Environment::new() };
         project.locally(setup);
         project
     }
@@ -61,8 +64,17 @@ impl Project {
         };
         let (options, line) = invocation::parse(["-c", line].map(OsString::from).into(), options)?.unwrap();
         let exported = self.exported.clone();
-        let around =
-            Surroundings { here: &self.here, exported, of_job: vec![], make: None, input: Input::Empty, terms };
+        let products =
+            terms.is_trusted.then(|| Products { here: self.here.clone(), records: self.cache.path().into() });
+        let around = Surroundings {
+            here: &self.here,
+            exported,
+            of_job: vec![],
+            make: None,
+            products,
+            input: Input::Empty,
+            terms,
+        };
         Request::new(&line, &options, &around)
     }
 

@@ -24,9 +24,8 @@ pub(super) fn passed(names: &[String], exported: &Environment) -> Result<Environ
     let mut passed = Environment::new();
     for (name, value) in exported.iter().filter(|(name, _)| names.contains(name)) {
         if value.contains(char::REPLACEMENT_CHARACTER) {
-            return Err(
-                Failure::usage(format!("the variable {name} is not valid UTF-8")).hint("put its value into a file")
-            );
+            let message = format!("the variable {name} is not valid UTF-8");
+            return Err(Failure::usage(message).hint("put its value into a file"));
         }
         passed.insert(name.clone(), value.clone());
     }

@@ -22,6 +22,7 @@ use nix::unistd::{AccessFlags, eaccess, geteuid};
 use tempfile::TempPath;
 
 use super::changes::{Change, Edit, When, begins_with};
+use super::names::CACHE;
 use super::view::{SECOND, Time, time_of};
 use crate::error::{Failure, cannot};
 
@@ -135,6 +136,7 @@ impl<'a> Writer<'a> {
         for change in self.changes.iter().rev() {
             let done = match change.edit {
                 Edit::Remove if change.local.symlink_metadata().is_ok_and(|it| it.is_dir()) => {
+                    let _ = fs::remove_dir_all(change.local.join(CACHE));
                     fs::remove_dir(&change.local)
                 }
                 Edit::Remove => fs::remove_file(&change.local),

@@ -57,6 +57,15 @@ pub struct Tree {
     pub private: Vec<PathBuf>,
 }
 
+/// A later variant wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum LeftOut {
+    No,
+    ByGit,
+    /// By `--exclude`, `.ciroignore` or the defaults.
+    ByUs,
+}
+
 struct Walk {
     root: PathBuf,
     purpose: Purpose,
@@ -160,6 +169,12 @@ pub fn is_private(path: &Path) -> bool {
     path.ancestors().any(|above| ignore::ignores(&patterns, above, true).is_some())
 }
 
+/// Whether git's files, and no other patterns, leave this path out of the project at `root`.
+pub fn only_git_ignores(root: &Path, name: &Path, excluded: &[String]) -> bool {
+    let left_out = Walk::new(root, Purpose::Project, excluded).and_then(|mut walk| walk.descend_to(name));
+    left_out.is_ok_and(|left_out| left_out == LeftOut::ByGit)
+}
+
 impl Walk {
     fn new(directory: &Path, purpose: Purpose, excluded: &[String]) -> Result<Self, Failure> {
         let root = directory.canonicalize().map_err(unreadable(directory))?;
@@ -174,19 +189,28 @@ impl Walk {
         Ok(Self { root, purpose, excluded, own, of_git, private, tree: Tree::default() })
     }
 
-    /// Adds a file or a directory, with the patterns of the directories above it.
-    fn add_named(&mut self, name: &Path) -> Result<(), Failure> {
-        let (own, of_git, mut path) = (self.own.len(), self.of_git.len(), self.root.clone());
-        let mut is_ignored = false;
+    /// Adds the patterns of the directories above `name`. Returns who leaves out that path or a directory above it.
+    fn descend_to(&mut self, name: &Path) -> Result<LeftOut, Failure> {
+        let mut path = self.root.clone();
+        let mut left_out = LeftOut::No;
         for part in name {
             self.own.extend(patterns_in(&path, ".ciroignore")?);
             self.of_git.extend(patterns_in(&path, ".gitignore")?);
             path.push(part);
-            let verdict =
-                [&self.excluded, &self.own].into_iter().find_map(|it| ignore::ignores(it, &path, path.is_dir()));
-            is_ignored |= verdict == Some(true);
+            let ignores = |patterns: &Vec<Pattern>| ignore::ignores(patterns, &path, path.is_dir());
+            left_out = left_out.max(match ignores(&self.excluded).or_else(|| ignores(&self.own)) {
+                Some(true) => LeftOut::ByUs,
+                None if ignores(&self.of_git) == Some(true) => LeftOut::ByGit,
+                _ => LeftOut::No,
+            });
         }
-        if is_ignored {
+        Ok(left_out)
+    }
+
+    /// Adds a file or a directory, with the patterns of the directories above it.
+    fn add_named(&mut self, name: &Path) -> Result<(), Failure> {
+        let (own, of_git, path) = (self.own.len(), self.of_git.len(), self.root.join(name));
+        if self.descend_to(name)? == LeftOut::ByUs {
             self.tree.ignored.push(name.to_owned());
         } else if !path.is_file() && !path.is_dir() {
             self.tree.unusable.push(name.to_owned());

@@ -8,7 +8,7 @@ use super::super::make::{Flags, without_prefixes};
 use super::super::view::TREE;
 use super::{Project, run_honestly, take, without_times};
 
-const ALL: &str = "--trusted --in . --out .";
+pub(super) const ALL: &str = "--trusted --in . --out .";
 
 #[track_caller]
 fn assert_as_here(setup: &str, options: &str, line: &str) {
@@ -19,7 +19,7 @@ fn assert_as_here(setup: &str, options: &str, line: &str) {
 }
 
 #[track_caller]
-fn assert_refused(project: &Project, options: &str, line: &str, words: &str) {
+pub(super) fn assert_refused(project: &Project, options: &str, line: &str, words: &str) {
     let before = project.state();
     let failure = project.remotely(options, line).expect_err(line).to_string();
     assert!(failure.contains(words), "{line}: {failure}");
@@ -27,7 +27,7 @@ fn assert_refused(project: &Project, options: &str, line: &str, words: &str) {
 }
 
 /// The names of the files that travel.
-fn sent(project: &Project, options: &str, line: &str) -> String {
+pub(super) fn sent(project: &Project, options: &str, line: &str) -> String {
     let request = project.request(options, line).unwrap();
     let files = request.snapshot.view().entries.iter().filter(|(_, sent)| sent.about.is_file());
     Vec::from_iter(files.map(|(place, _)| place.strip_prefix(TREE).unwrap().to_str().unwrap())).join(" ")
