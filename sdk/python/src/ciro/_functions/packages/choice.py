@@ -1,7 +1,9 @@
 """Chooses the packages for the calls of one submission, from its options and from what its code and values use."""
 
+import contextlib
 from collections.abc import Collection
 
+from ..._errors import CiroError
 from ..capture.captured import Captured
 from ..options import FunctionOptions, packages_of
 from . import bundle, gpus, installed
@@ -10,18 +12,21 @@ from . import bundle, gpus, installed
 def for_calls(captured: Captured, options: FunctionOptions, used: Collection[str], machine: str) -> bundle.Packages:
     """Blocks.
 
-    The installed packages of the modules in `used` are taken if the options name none. Those that values need are
-    added to the named ones, such as pyarrow for a DataFrame.
+    The installed packages of the modules in `used` are taken if the options name none, with the optional dependencies
+    that this process has imported: a library may import those late. The packages that values need are added to the
+    named ones, such as pyarrow for a DataFrame.
     """
     wanted, needs_gpu = packages_of(options), gpus.needs_gpu(options)
     if not wanted and not options.keys() & {"image", "packages"}:
-        wanted = [*sorted(set(installed.providers(used).values()))]
+        names = set(installed.providers(used).values())
+        wanted = [*sorted(names)]
+        # An optional one may have no wheel.
+        with contextlib.suppress(CiroError):
+            if extras := installed.imported_extras(names) - names:
+                return bundle.prepare(sorted(names | extras), machine, needs_gpu)
     prepared = bundle.prepare(wanted, machine, needs_gpu)
-    if (
-        wanted
-        and "image" not in options
-        and (needed := lacking(captured.modules_of_values & captured.modules, prepared))
-    ):
+    of_values = captured.modules_of_values & captured.modules
+    if wanted and "image" not in options and (needed := lacking(of_values, prepared)):
         return bundle.prepare([*wanted, *sorted(set(needed.values()))], machine, needs_gpu)
     return prepared
 

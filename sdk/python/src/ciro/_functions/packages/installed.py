@@ -12,6 +12,9 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+# These extras have the tools of a package's authors, or repeat the others.
+_NOT_FOR_USERS = "test|dev|doc|bench|example|lint|build|maint|typ|all$"
+
 
 class Installed(NamedTuple):
     version: str
@@ -78,6 +81,19 @@ def providers(modules: Iterable[str]) -> dict[str, str]:
     by_module = _by_module(tuple(known))
     names = {top: by_module[top][0] for top in tops if len(by_module.get(top, [])) == 1}
     return {top: name for top, name in names.items() if name in known and not known[name].is_direct}
+
+
+def imported_extras(names: Iterable[str]) -> set[str]:
+    """The optional dependencies of these distributions that this process has imported."""
+    known = everything()
+    optional = set[str]().union(*(_extras_of(known[name].distribution) for name in names))
+    return optional and optional & set(providers(list(sys.modules)).values())
+
+
+@functools.lru_cache(256)
+def _extras_of(distribution: importlib.metadata.Distribution) -> set[str]:
+    found = (re.match(r"""([\w.-]+).*;.*extra == ["']([\w.-]+)""", line) for line in distribution.requires or [])
+    return {normalized(it[1]) for it in found if it and not re.match(_NOT_FOR_USERS, it[2])}
 
 
 @functools.lru_cache(1)
