@@ -4,6 +4,7 @@ import asyncio
 import mmap
 import multiprocessing
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -182,3 +183,35 @@ def test_a_keyed_map_whose_pickles_have_the_path_of_the_script_continues(program
 def test_a_function_that_names_its_file_has_it_and_shares_its_globals_with_arguments(program):
     text = "seen = []\ndef add(): seen.append(1)\ndef run(step): step(); return Path(__file__).name, seen\n"
     assert program(f"{text}print(*client.function(run).remote(add))") == ("main.py [1]\n", "")
+
+
+DASK = """
+import dask, dask.bag, dask.dataframe
+Path("data").mkdir(exist_ok=True)
+for it in "12": Path("data", f"{it}.csv").write_text(f"a,b\\n{it},x\\n")
+def work():
+    print(dask.bag.read_text("data/*.csv", include_path=True).compute())
+    frame = dask.dataframe.read_csv("data/*.csv")
+    print(frame.to_csv("out/*.csv"), [it.read_text() for it in sorted(Path("out").glob("*.csv"))])
+    frame.to_parquet("out/parts")
+    print(dask.dataframe.read_parquet("out/parts").a.sum().compute(scheduler="sync"))
+    print(len(dask.datasets.timeseries(end="2000-01-03", freq="1h").compute()))
+"""
+
+
+@others
+def test_a_library_dask_reads_and_writes_local_files_and_finds_what_it_imports_late(program):
+    pool = "client.executor(shared={'data': Path('data')}, writes=['out'], trusted=True, pickle_results=True)"
+    remote, said = program(f"{DASK}with {pool} as pool, dask.config.set(scheduler=pool): work()", python=OTHERS)
+    assert [it for it in said.splitlines() if "packages" not in it and not it.startswith("installing")] == []
+    shutil.rmtree("out")
+    assert remote == program(f"{DASK}with dask.config.set(scheduler='sync'): work()", python=OTHERS)[0]
+
+
+@others
+def test_a_library_dask_names_a_file_that_it_has_left_on_the_worker(program):
+    text = """
+import dask.bag, tempfile
+with client.executor() as pool, dask.config.set(scheduler=pool), tempfile.NamedTemporaryFile() as file:
+    dask.bag.from_sequence(["a"]).to_textfiles([file.name])"""
+    assert "files that stay on the worker" in program(text, python=OTHERS)[1]

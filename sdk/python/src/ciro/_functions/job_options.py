@@ -75,6 +75,12 @@ def _seconds_for_calls(timeout: float) -> float:
     return float(timeout - min(max(timeout * _MARGIN, least), most, timeout / 4))
 
 
+def names_by_path(options: FunctionOptions) -> dict[str, str]:
+    sent = {**(options.get("shared") or {}), **(options.get("files") or {})}
+    paths = [*sent.items(), *((it, Path(it)) for it in written.names_of(options.get("writes", [])))]
+    return {Path(os.path.abspath(it)).as_posix(): name for name, it in paths if isinstance(it, os.PathLike)}
+
+
 def context_now() -> Context:
     """What the runner needs to know about this process."""
     context: Context = {}

@@ -29,7 +29,7 @@ from .capture.captured import Captured
 from .capture.large import Large
 from .capture.modules import OwnModules
 from .earlier import Item
-from .job_options import COMMAND, IMAGE, context_now, job_options_of, platform_of, settings_of
+from .job_options import COMMAND, IMAGE, context_now, job_options_of, names_by_path, platform_of, settings_of
 from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
 from .options import FunctionOptions, has_one_log, is_checked, price_within, saves
@@ -334,6 +334,8 @@ class Launcher:
             context["aliases"] = aliases
         if work.captured.argument_classes:
             context["argument_classes"] = work.captured.argument_classes
+        if any(module.startswith("fsspec.") for module in work.captured.modules):
+            context["names_by_path"] = names_by_path(work.options)
         if has_one_log(work.options):
             context["has_one_log"] = True
         if work.pool:

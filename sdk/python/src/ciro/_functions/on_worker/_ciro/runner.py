@@ -17,7 +17,7 @@ import sys
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any
 
-from . import failure_log, left_files, loading
+from . import client_paths, failure_log, left_files, loading
 from .encoding import Encoder
 from .failures import Describer
 from .journal import BYTES, FILES, RESULTS, Journal
@@ -175,6 +175,7 @@ def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str
     encode, process = encoder.pickled if settings["pickles"] else encoder.encode, os.getpid()
     # Results that are compared must not have the names of temporary files.
     watch = None if settings["seconds"] is None else missed()
+    client_paths.redirect(files)
     for arguments in calls[first:]:
         try:
             result: object = {"value": encode(call(arguments, watch))}
@@ -188,6 +189,7 @@ def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str
         journal.add(result)
     if watch:
         lost = left_files.since(before, encoder.copied, settings["writes"])
+        lost["left"] += client_paths.take_written_outside(files)[: left_files.NAMED_MAX]
         journal.write_notes({**lost, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
 
 

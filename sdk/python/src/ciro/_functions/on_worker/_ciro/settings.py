@@ -40,6 +40,8 @@ class Context(TypedDict, total=False):
     argument_classes: str
     # The function has `keep_warm`, so its prints have the form that `prints.py` describes.
     has_one_log: bool
+    # The names in `shared`, `files` and `writes` by their paths at the client. Only calls with fsspec get them.
+    names_by_path: dict[str, str]
     # By the names of the loggers.
     log_levels: dict[str, int]
     # The client's variables that its script names.

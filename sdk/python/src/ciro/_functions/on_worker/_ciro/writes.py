@@ -64,6 +64,8 @@ class Writes:
 
     def _note(self, kind: str, path: str) -> None:
         if path.startswith(self._directories):
+            # The client may have made the directory.
+            os.makedirs(os.path.join(self._root, os.path.dirname(path)), exist_ok=True)
             with open(os.path.join(self._root, NOTES), "ab", buffering=0) as file:
                 file.write(os.fsencode(kind + path) + b"\0")
 

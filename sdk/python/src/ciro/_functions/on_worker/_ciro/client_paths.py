@@ -1,0 +1,45 @@
+"""Lets fsspec, and so Dask, open the job's files by the absolute paths that they have at the client.
+
+Invariant: only what is opened is redirected. A path in an argument or a result stays the client's.
+"""
+
+import functools
+import importlib.util
+import os
+import sys
+from typing import Any
+
+from . import loading
+
+# The files that fsspec has opened for writing.
+_written: set[str] = set()
+
+
+@functools.cache
+def redirect(files: str) -> None:
+    if (names := loading.context().get("names_by_path")) is None or not importlib.util.find_spec("fsspec"):
+        return
+    from fsspec.implementations.local import LocalFileSystem
+
+    strip = LocalFileSystem._strip_protocol
+
+    def place_of(path: Any) -> Any:
+        given = os.path.normpath(path.removeprefix("file://")) if isinstance(path, str) else ""
+        known = max((it for it in names if f"{given}/".startswith(f"{it}/")), key=len, default=None)
+        is_foreign = known is not None and not f"{given}/".startswith(f"{files}/")
+        return strip(f"{files}/{names[known]}{given.removeprefix(known)}" if known and is_foreign else path)
+
+    def note(event: str, args: tuple[Any, ...]) -> None:
+        creates = event == "open" and args[2] & os.O_CREAT
+        if creates and sys._getframe(1).f_globals.get("__name__") == LocalFileSystem.__module__:
+            _written.add(str(args[0]))
+
+    LocalFileSystem._strip_protocol = staticmethod(place_of)
+    sys.addaudithook(note)
+
+
+def take_written_outside(files: str) -> list[str]:
+    """Such a file is lost, although its call succeeds."""
+    found = sorted(it for it in _written if not it.startswith(f"{files}/") and os.path.exists(it))
+    _written.clear()
+    return found
