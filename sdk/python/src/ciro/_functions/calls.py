@@ -339,7 +339,7 @@ class AsyncCalls(Generic[R]):
 
     async def _print(self, job: AsyncJob, read: Callable[..., AsyncGenerator[str, None]]) -> None:
         # Nothing is known about the options of fetched calls.
-        streams = [None] if has_one_log(self._options) or not self._origin else ["stdout", "stderr"]
+        streams = (None,) if has_one_log(self._options) or not self._origin else ("stdout", "stderr")
         counts = self._printed.setdefault(job.id, {})
         await asyncio.gather(*(self._print_stream(read(job._transport, job.id, it), it, counts) for it in streams))
 
