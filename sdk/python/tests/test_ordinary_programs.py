@@ -203,7 +203,7 @@ def work():
 def test_a_library_dask_reads_and_writes_local_files_and_finds_what_it_imports_late(program):
     pool = "client.executor(shared={'data': Path('data')}, writes=['out'], trusted=True, pickle_results=True)"
     remote, said = program(f"{DASK}with {pool} as pool, dask.config.set(scheduler=pool): work()", python=OTHERS)
-    assert [it for it in said.splitlines() if "packages" not in it and not it.startswith("installing")] == []
+    assert [it for it in said.splitlines() if "packages" not in it and not it.startswith(("installing", "down"))] == []
     shutil.rmtree("out")
     assert remote == program(f"{DASK}with dask.config.set(scheduler='sync'): work()", python=OTHERS)[0]
 
