@@ -20,10 +20,10 @@ Every class of the package `ciro`. The guides to [jobs](../guides/python.md) and
 show how to use them.
 
 The classes whose names begin with `Async` are for asyncio. Await their methods, and iterate with `async for`. They have
-the methods of their twins, except for `Client.executor`. `AsyncResult` has `read()` and `text()` in place of the
-properties `content` and `text`.
+the methods of their twins, except for `Client.executor` and `Client.pool`. `AsyncResult` has `read()` and `text()` in
+place of the properties `content` and `text`.
 """
-FIRST = ["Client", "Job", "Jobs", "Result", "Function", "Call", "Calls", "Executor", "JobOptions", "FunctionOptions"]
+FIRST = "Client Job Jobs Result Function Call Calls Executor Pool JobOptions FunctionOptions".split()
 
 
 def is_ours(kind):
@@ -96,7 +96,7 @@ def test_the_reference_has_every_class_and_method_as_it_is_today():
 
 
 def test_the_twins_for_asyncio_have_the_methods_that_the_reference_promises():
-    differences = {"Client": {"executor"}, "Result": {"content", "read"}}
+    differences = {"Client": {"executor", "pool"}, "Result": {"content", "read"}}
     for name in (name.removeprefix("Async") for name in ciro.__all__ if name.startswith("Async")):
         own, twin = ({it[0] for it in members_of(getattr(ciro, kind))} for kind in (name, f"Async{name}"))
         assert own ^ twin == differences.get(name, set()), name

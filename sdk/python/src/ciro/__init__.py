@@ -9,6 +9,7 @@ from ._functions.calls import AsyncCall, AsyncCalls
 from ._functions.executor import Executor
 from ._functions.function import AsyncFunction
 from ._functions.options import FunctionOptions
+from ._functions.pool import Pool
 from ._jobs import AsyncJob, AsyncJobs
 from ._results import AsyncResult
 from ._statement import Statement, StatementEntry
@@ -36,6 +37,7 @@ __all__ = [
     "JobFailed",
     "JobOptions",
     "Jobs",
+    "Pool",
     "RemoteError",
     "Result",
     "Statement",

@@ -34,6 +34,7 @@ from ._submission import Input, JobId, JobOptions
 if TYPE_CHECKING:
     from ._functions.blocking import Calls, Function
     from ._functions.executor import Executor
+    from ._functions.pool import Pool
 
 T = TypeVar("T")
 
@@ -165,6 +166,26 @@ class Client:
         from ._functions.executor import Executor
 
         return Executor(self, max_workers, options)
+
+    def pool(
+        self,
+        processes: int | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
+        maxtasksperchild: int | None = None,
+        **options: Unpack[FunctionOptions],
+    ) -> "Pool":
+        """A `multiprocessing.Pool` on top of an executor with these options.
+
+        processes: the executor's `max_workers`.
+        initializer: runs once in each process, before its first call.
+        maxtasksperchild: the most calls in one job. Each job then gets a new process.
+        """
+        from ._functions.executor import Executor
+        from ._functions.pool import Pool
+
+        options = {**options, "keep_warm": 0} if maxtasksperchild else options
+        return Pool(Executor(self, processes, options, maxtasksperchild or 0), initializer, initargs)
 
     def calls(self, wanted: str | JobId | Sequence[JobId], /, **options: Unpack[FunctionOptions]) -> "Calls[Any]":
         """Waits for the calls of a function by their key or their jobs. See `AsyncClient.calls`."""

@@ -63,7 +63,8 @@ _KEEP_WARM_SECS = 60
 # An abort waits this long for a cluster that serves no request.
 _ABORT_SECS = 15
 
-_executors: "weakref.WeakSet[Executor]" = weakref.WeakSet()
+# The executors and pools whose `_end` runs at the end of the program.
+to_end: "weakref.WeakSet[Any]" = weakref.WeakSet()
 
 
 @dataclasses.dataclass(eq=False)
@@ -114,7 +115,7 @@ class _Chunked(NamedTuple):
 class Executor(concurrent.futures.Executor):
     """The `concurrent.futures.Executor` that `Client.executor` returns."""
 
-    def __init__(self, client: Client, max_workers: int | None, options: FunctionOptions) -> None:
+    def __init__(self, client: Client, max_workers: int | None, options: FunctionOptions, per_job: int = 0) -> None:
         check(options)
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
@@ -125,6 +126,7 @@ class Executor(concurrent.futures.Executor):
         self._client, self._launcher, self._options = client, client._twin._launcher, options
         # Dask reads this name.
         self._max_workers = max_workers or max(client._loop.run(self._launcher.slots(options)), _WORKERS_MIN)
+        self._calls_max = min(per_job or _CALLS_MAX, _CALLS_MAX)
         self._lock, self._functions = threading.RLock(), dict[object, _Function]()
         # Pickling a function takes longer than all else in `submit`.
         self._last: tuple[object, _Function] | None = None
@@ -136,7 +138,7 @@ class Executor(concurrent.futures.Executor):
         self._is_shut_down, self._is_entered, self._holds = False, False, 0
         self._outages = Outages(client._twin._transport, lambda: self._notice_of(self._unfinished()))
         self._pool, self._snapshots = Pool(self._outages), Snapshots(patterns_of(options.get("exclude", [])))
-        _executors.add(self)
+        to_end.add(self)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Pickles the call, and returns without waiting for the network."""
@@ -146,7 +148,7 @@ class Executor(concurrent.futures.Executor):
     def _submit(
         self, function: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], chunksize: int = 1, owner: object = None
     ) -> Future[Any]:
-        """`_abort` ends the calls of one owner."""
+        """`_abort` ends the calls of one owner. They have one function, which need not be pickled again."""
         self._client._loop.check_caller()
         future: Future[Any] = TellingFuture(self, self._notice)
         with self._lock:
@@ -157,7 +159,7 @@ class Executor(concurrent.futures.Executor):
             try:
                 if getattr(function, "__module__", None) == "dask.local":
                     refusals.check_graph_of_dask()
-                known = self._function_of(function)
+                known = self._function_of(function, owner)
                 arguments, large = known.pickling.freeze_without_large(args, kwargs)
                 own = self._snapshots.of(known.pickling.captured.modules)
                 kind = _Kind(known, own, frozenset(large), chunksize, owner)
@@ -269,15 +271,16 @@ class Executor(concurrent.futures.Executor):
             while not is_reached():
                 self._changed.wait(1)
 
-    def _function_of(self, function: Callable[..., Any]) -> _Function:
+    def _function_of(self, function: Any, owner: object = None) -> _Function:
         """All calls of one function are pickled by one object, so that they agree on the ids of classes."""
-        state = plain_state_of(function)
+        state = plain_state_of(function) if owner is None else owner
         if state is not None and self._last and self._last[0] == state:
             return self._last[1]
         pickling = Pickling()
         pickled = pickling.dump_callable(function)
         key = pickled, tuple(pickling.captured.classes)
-        known = self._functions.pop(key, None) or _Function(getattr(function, "__name__", "call"), pickled, pickling)
+        name = getattr(function[-1] if type(function) is tuple else function, "__name__", "call")
+        known = self._functions.pop(key, None) or _Function(name, pickled, pickling)
         self._functions[key], self._last = known, (state, known)
         if len(self._functions) > _FUNCTIONS_KEPT:
             del self._functions[next(iter(self._functions))]
@@ -347,7 +350,7 @@ class Executor(concurrent.futures.Executor):
     def _start_next(self) -> None:
         kind, waiting = next(iter(self._waiting.items()))
         share = math.ceil(len(waiting) / self._max_workers)
-        size = max(kind.chunksize, min(int(_JOB_SECS / kind.function.secs_per_call), share, _CALLS_MAX))
+        size = max(kind.chunksize, min(int(_JOB_SECS / kind.function.secs_per_call), share, self._calls_max))
         job = _Job(kind, [])
         while waiting and len(job.calls) < size:
             call = waiting.popleft()
@@ -444,11 +447,11 @@ def _fail(future: Future[Any], error: BaseException) -> None:
 
 
 def _wait_for_all() -> None:
-    for executor in list(_executors):
+    for executor in list(to_end):
         executor._end(has_failed=hasattr(sys, "last_value"))
 
 
 # As for the pools of Python, the program waits for its calls at its end. Only this hook runs while threads still work.
 getattr(threading, "_register_atexit", lambda _: None)(_wait_for_all)
 # A forked child has none of the threads that it would wait for.
-getattr(os, "register_at_fork", lambda **_: None)(after_in_child=_executors.clear)
+getattr(os, "register_at_fork", lambda **_: None)(after_in_child=to_end.clear)

@@ -4,12 +4,13 @@ import operator
 import os
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, Protocol
+from typing import Any
 
 import joblib
 from joblib.parallel import BACKENDS, ParallelBackendBase, SequentialBackend
 
 from .._errors import OR_RUN
+from .executor import Executor
 from .warned import Warned
 
 # The tasks are the argument, so that all of them count as calls of one function.
@@ -18,22 +19,12 @@ _PROCESSES = {name: it for name, it in BACKENDS.items() if name in ("loky", "mul
 _STAYS = "a Parallel without n_jobs, or one that names a backend, runs on this machine: use pool.joblib(n_jobs=-1)"
 
 
-class Pool(Protocol):
-    _max_workers: int
-
-    def _submit(self, function: Any, args: tuple[Any, ...], kwargs: Any, *, owner: object) -> Future[Any]: ...
-
-    def _abort(self, is_chosen: Callable[[object], bool]) -> None: ...
-
-    def _forget_time_of(self, function: Callable[..., Any]) -> None: ...
-
-
 class Backend(ParallelBackendBase):  # type: ignore[misc]
     supports_retrieve_callback = supports_timeout = supports_inner_max_num_threads = True
     # An estimator without `n_jobs` stays where it is called, as with joblib's own processes.
     default_n_jobs = 1
 
-    def __init__(self, executor: Pool, warned: Warned | None) -> None:
+    def __init__(self, executor: Executor, warned: Warned | None) -> None:
         super().__init__(nesting_level=0)
         self._executor, self._pid, self.warned, self.is_used = executor, os.getpid(), warned, False
 
@@ -83,7 +74,7 @@ class Backend(ParallelBackendBase):  # type: ignore[misc]
 class Config(joblib.parallel_config):  # type: ignore[misc]
     """With `n_jobs`, the workers also take the place of the backends with local processes."""
 
-    def __init__(self, executor: Pool, n_jobs: int | None, warned: Warned) -> None:
+    def __init__(self, executor: Executor, n_jobs: int | None, warned: Warned) -> None:
         self._backend = Backend(executor, warned if n_jobs is None else None)
         self._replaced = {} if n_jobs is None else _PROCESSES
         super().__init__(self._backend, **({} if n_jobs is None else {"n_jobs": n_jobs}))

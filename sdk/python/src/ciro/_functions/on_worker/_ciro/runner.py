@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import os
 import pickle
 import site
@@ -200,6 +201,10 @@ def call(arguments: Any, watch: Missed | None) -> object:
         loaded = loading.loaded()
         args, kwargs = loaded.arguments(arguments) if isinstance(arguments, bytes) else arguments
         function = loaded.callable()
+        if type(function) is tuple:
+            # A pool with an initializer.
+            start, function = function
+            start()
         if watch:
             watch.arguments = [args, kwargs, *args]
         return finished(function(*args, **kwargs))
@@ -214,7 +219,7 @@ def finished(value: object) -> object:
 
         return asyncio.run(value)
     if not isinstance(value, Generator):
-        return value
+        return list(value) if isinstance(value, map | itertools.starmap) else value
     items: list[object] = []
     try:
         items.extend(value)
