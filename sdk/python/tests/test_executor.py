@@ -39,6 +39,12 @@ def test_short_calls_travel_together_and_each_future_gets_its_own_outcome(ciro, 
         pool.submit(abs, 1)
 
 
+def test_a_map_in_chunks_takes_the_results_of_another_map(ciro):
+    with ciro.executor(1) as pool:
+        assert list(pool.map(str, pool.map(abs, range(0, -9, -1)), chunksize=4, timeout=60)) == list("012345678")
+        assert list(pool.map(str, [], chunksize=4)) == []
+
+
 def test_each_call_gets_the_values_that_its_function_had_at_its_submission(ciro):
     script = {"__name__": "__main__"}
     exec("def read(): return repr(VALUE)", script)

@@ -28,7 +28,7 @@ import threading
 import time
 import uuid
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
 
@@ -105,13 +105,6 @@ class _Job:
     id: str = ""
 
 
-class _Chunked(NamedTuple):
-    """Passes the `chunksize` of `map` to `submit`."""
-
-    function: Callable[..., Any]
-    size: int
-
-
 class Executor(concurrent.futures.Executor):
     """The `concurrent.futures.Executor` that `Client.executor` returns."""
 
@@ -135,19 +128,16 @@ class Executor(concurrent.futures.Executor):
         self._events = queue.SimpleQueue[Callable[[], None]]()
         self._thread: threading.Thread | None = None
         self._broken: concurrent.futures.BrokenExecutor | None = None
-        self._is_shut_down, self._is_entered, self._holds = False, False, 0
+        self._is_shut_down, self._is_entered, self._chunksize = False, False, 1
         self._outages = Outages(client._twin._transport, lambda: self._notice_of(self._unfinished()))
         self._pool, self._snapshots = Pool(self._outages), Snapshots(patterns_of(options.get("exclude", [])))
         to_end.add(self)
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Pickles the call, and returns without waiting for the network."""
-        function, chunksize = fn if isinstance(fn, _Chunked) else (fn, 1)
-        return self._submit(function, args, kwargs, chunksize)
+        return self._submit(fn, args, kwargs)
 
-    def _submit(
-        self, function: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], chunksize: int = 1, owner: object = None
-    ) -> Future[Any]:
+    def _submit(self, function: Any, args: tuple[Any, ...], kwargs: Any, owner: object = None) -> Future[Any]:
         """`_abort` ends the calls of one owner. They have one function, which need not be pickled again."""
         self._client._loop.check_caller()
         future: Future[Any] = TellingFuture(self, self._notice)
@@ -162,7 +152,7 @@ class Executor(concurrent.futures.Executor):
                 known = self._function_of(function, owner)
                 arguments, large = known.pickling.freeze_without_large(args, kwargs)
                 own = self._snapshots.of(known.pickling.captured.modules)
-                kind = _Kind(known, own, frozenset(large), chunksize, owner)
+                kind = _Kind(known, own, frozenset(large), self._chunksize, owner)
             except Exception as error:
                 future.set_exception(error)
                 return future
@@ -183,9 +173,14 @@ class Executor(concurrent.futures.Executor):
         """The results in the order of the calls. `chunksize` is the least number of calls in one job."""
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
-        with self._holding(chunksize > 1):
-            chunked: Any = _Chunked(fn, chunksize)
-            return super().map(chunked, *iterables, timeout=timeout, **more)
+        if chunksize == 1 or more.get("buffersize"):
+            return super().map(fn, *iterables, timeout=timeout, **more)
+        # The iterables may wait for this executor, which starts no job while the lock is held.
+        columns = zip(*zip(*iterables, strict=False), strict=True)
+        with self._lock, contextlib.ExitStack() as afterwards:
+            afterwards.callback(setattr, self, "_chunksize", 1)
+            self._chunksize = chunksize
+            return super().map(fn, *columns, timeout=timeout, **more)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Takes no more calls, and warns of failures that nobody has read. `cancel_futures` cancels waiting calls."""
@@ -286,18 +281,6 @@ class Executor(concurrent.futures.Executor):
             del self._functions[next(iter(self._functions))]
         return known
 
-    @contextlib.contextmanager
-    def _holding(self, is_needed: bool) -> Iterator[None]:
-        """Starts no job meanwhile."""
-        with self._lock:
-            self._holds += is_needed
-        try:
-            yield
-        finally:
-            with self._lock:
-                self._holds -= is_needed
-                self._wake()
-
     def _cancel_waiting(self, is_chosen: Callable[[object], bool] = lambda _: True) -> None:
         with self._lock:
             waiting = [self._waiting.pop(kind) for kind in list(self._waiting) if is_chosen(kind.owner)]
@@ -325,7 +308,7 @@ class Executor(concurrent.futures.Executor):
         """Returns whether work is left."""
         self._events.get()()
         with self._lock:
-            while self._waiting and len(self._running) < self._max_workers and not self._holds:
+            while self._waiting and len(self._running) < self._max_workers:
                 self._start_next()
             if self._waiting or self._running:
                 return True
