@@ -305,10 +305,9 @@ class AsyncCalls(Generic[R]):
                 async for job in jobs:
                     yield await self._end(job, followers.get(job.id))
             return
+        ends = in_order(self._end(job, followers.get(job.id)) for job in self.jobs)
         with self.jobs._bar() as bar:
-            async with contextlib.aclosing(
-                in_order(self._end(job, followers.get(job.id)) for job in self.jobs)
-            ) as ends:
+            async with contextlib.aclosing(ends):
                 async for end in ends:
                     bar.update()
                     yield end

@@ -36,11 +36,6 @@ def arguments_of(items: Iterable[Any]) -> Iterable[Arguments]:
     return (((), dict(item)) if isinstance(item, Mapping) else ((item,), {}) for item in items)
 
 
-def _pickles_with_paths(function: object, calls: list[Arguments]) -> tuple[bytes, list[object]]:
-    pickling = Pickling(has_paths=True)
-    return pickling.dump_function(function), [pickling.freeze(*it) for it in calls]
-
-
 class Wrapper(Generic[P, R]):
     """The part that the blocking wrapper has too."""
 
@@ -113,8 +108,11 @@ class Wrapper(Generic[P, R]):
                 groups = [[frozen[place] for place in places[at : at + size]] for at in range(0, len(places), size)]
                 return template._replace(function=function, groups=groups)
 
-            work = with_pickles(function, frozen)
-            return work._replace(with_paths=lambda: with_pickles(*_pickles_with_paths(self._function, given)))
+            def with_paths() -> Work:
+                older = Pickling(has_paths=True)
+                return with_pickles(older.dump_function(self._function), [older.freeze(*it) for it in given])
+
+            return with_pickles(function, frozen)._replace(with_paths=with_paths)
 
         def calls_of(launched: Launched, places: Sequence[int]) -> AsyncCalls[R]:
             jobs, rows = AsyncJobs(launched.jobs, name, progress, launched.key), [parameters[it] for it in places]

@@ -292,9 +292,8 @@ class Launcher:
         if work.pool:
             work.pool.modules.update(work.captured.modules, own.imports)
         packages = choice.for_calls(work.captured, work.options, work.pool.modules if work.pool else (), machine)
-        for module, name in (
-            {} if "image" in work.options else choice.lacking(work.captured.modules, packages)
-        ).items():
+        lacking = {} if "image" in work.options else choice.lacking(work.captured.modules, packages)
+        for module, name in lacking.items():
             self.warned.once(module, f"{work.name} uses {module}, which workers may lack: add packages=[{name!r}]")
         return packages
 
@@ -356,9 +355,8 @@ class Launcher:
         fields["max_price"] = str(min(price, int(fields.get("max_price", price))))
         if is_checked(work.options):
             # Jobs with other shared files are another batch, so no other map's checks are drawn from these.
-            fields["shared"].append(
-                {"name": ".ciro-map", **await self._uploads.upload(hashlib.sha256(key.encode()).digest())}
-            )
+            stored = await self._uploads.upload(hashlib.sha256(key.encode()).digest())
+            fields["shared"].append({"name": ".ciro-map", **stored})
 
 
 async def _patiently(work: Work, submit: Callable[[], Awaitable[list[AsyncJob]]]) -> list[AsyncJob]:
