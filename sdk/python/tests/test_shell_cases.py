@@ -389,10 +389,9 @@ def test_a_real_tool_parallel_pipes_blocks_to_lines(env):
     plant("here", {})
     env |= {"PARALLEL_SHELL": guarded_shell()}
     script = "cd here && seq 1000 | parallel --pipe -k -N 400 wc -l"
-    without = run(env, "sh", "-c", script)
-    assert without.returncode != 0 and "--stdin" in without.stderr, without.stderr
-    done = run(env | {"CIRO_SH": "--stdin"}, "sh", "-c", script)
-    assert (done.returncode, done.stdout) == (0, "400\n400\n200\n"), done.stderr
+    for options in ["", "--stdin"]:
+        done = run(env | {"CIRO_SH": options}, "sh", "-c", script)
+        assert (done.returncode, done.stdout) == (0, "400\n400\n200\n"), done.stderr
 
 
 @NEEDS_TOOLS

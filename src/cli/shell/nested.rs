@@ -28,7 +28,8 @@ pub(super) fn unwrap(line: &Line) -> Result<(), Failure> {
             .hint(format!("leave it out. Instead of --env VARIABLE, put --var VARIABLE into CIRO_SH{OR_RUN}")));
     }
     let local = if variables::of_process().keys().any(|it| it.starts_with(FUNCTION)) { "bash" } else { &line.shell[0] };
-    let error = Command::new(local).args(&line.shell[1..]).arg(&line.text).args(&line.arguments).exec();
+    let options = ("CIRO_SH", format!("--stdin {}", std::env::var("CIRO_SH").unwrap_or_default()));
+    let error = Command::new(local).args(&line.shell[1..]).arg(&line.text).args(&line.arguments).envs([options]).exec();
     Err(Failure::because("start a local shell", &error))
 }
 
