@@ -62,6 +62,8 @@ def test_a_lock_of_multiprocessing_is_refused_by_its_name(ciro):
 def test_a_shared_name_with_a_slash_is_refused_at_once(ciro):
     with pytest.raises(ValueError, match=r"shared=\{'tmp': Path\('tmp'\)\}"):
         ciro.executor(shared={"tmp/A": Path("tmp/A")})
+    with pytest.raises(ValueError, match=r"tmp is shared.* send it in files="):
+        ciro.executor(shared={"tmp/A": Path("tmp/A")}, writes=["tmp/B"])
 
 
 @pytest.mark.parametrize("name", ["ledger.txt", ".state"])

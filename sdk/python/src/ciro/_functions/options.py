@@ -61,12 +61,12 @@ def check(options: FunctionOptions) -> None:
         raise TypeError(f"resources has no key {min(unknown)}, only {', '.join(_RESOURCES)}")
     if isinstance(options.get("packages"), str):
         raise TypeError('packages is a list, such as ["numpy"]')
-    for name in (it for it in options.get("shared") or () if it.partition("/")[0] not in options["shared"]):
-        top = name.partition("/")[0]
-        raise ValueError(f"a name in shared= has no slash: for {name}, pass shared={{{top!r}: Path({top!r})}}")
-    for name in written.names_of(options.get("writes", [])):
-        if (top := name.partition("/")[0]) in (options.get("shared") or ()):
+    filled = {it.partition("/")[0] for it in written.names_of(options.get("writes", []))}
+    for name in options.get("shared") or ():
+        if (top := name.partition("/")[0]) in filled:
             raise ValueError(f"{top} is shared, so it is read-only: write to another directory, or send it in files=")
+        if top not in options["shared"]:
+            raise ValueError(f"a name in shared= has no slash: for {name}, pass shared={{{top!r}: Path({top!r})}}")
     if isinstance(options.get("keep_warm"), bool):
         raise TypeError("keep_warm is the time for which the process is kept, such as 60 or '5m'; 0 keeps none")
     if options.get("keep_warm") and not may_share_process(options):

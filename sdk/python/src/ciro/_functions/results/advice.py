@@ -11,7 +11,7 @@ MODELS = (
 )
 _FILES = (
     'A worker does not have your files. Pass those that it reads in shared={"in": Path("in")}, and the directories '
-    f'that it fills in writes=["out"].\n{OR_RUN}'
+    f'that it fills in writes=["out"]. Open them by relative paths.\n{OR_RUN}'
 )
 _BY_CODE = {
     "timeout": "timeout_secs counts for all calls of a job together: raise it, or lower batch.",
