@@ -14,7 +14,7 @@ from .._ends import REMOVED
 from .._errors import ApiError, CiroError, JobFailed, RemoteError, VerificationError
 from .._interrupts import Notice, cancel_by_key, each_async, waiting
 from .._jobs import AsyncJob, AsyncJobs, jobs_of
-from .._keyed import MapSize
+from .._keyed import MapSize, find_map, key_of_repeat
 from .._results import AsyncResult
 from .._submission import JobId, job_ids
 from .._tasks import in_order
@@ -363,7 +363,7 @@ class AsyncCalls(Generic[R]):
             return self._origin
         if not writes:
             return self._origin._replace(taking=Taking.NONE)
-        is_repeated = self._used or await repeats.exists_after(self.jobs[0]._transport, self.key)
+        is_repeated = self._used or (await find_map(self.jobs[0]._transport, key_of_repeat(self.key))).ids
         return self._origin._replace(taking=Taking.NEW) if is_repeated else self._origin
 
     async def _read(

@@ -53,10 +53,6 @@ async def total_of(transport: Transport, key: str) -> int | None:
     return next((mark.total for mark in marks if mark), None)
 
 
-async def exists_after(transport: Transport, key: str) -> bool:
-    return bool((await find_map(transport, key_of_repeat(key))).ids)
-
-
 async def after(transport: Transport, key: str, total: int, likely: Sequence[list[int]]) -> Repeat:
     """The repeat that follows the map with this key.
 

@@ -161,11 +161,11 @@ class Children:
         self._serve, self._worker, self._relay = serve, worker, prints.Relay()
         self._child: Child | None = None
 
-    def begin(self, order: object) -> Child:
-        if not (self._child and self._child.begin(order)):
+    def begin(self, job: object, first_call: int) -> Child:
+        if not (self._child and self._child.begin((job, first_call))):
             self.end()
             self._child = Child(self._serve, self._worker, self._relay)
-            self._child.begin(order)
+            self._child.begin((job, first_call))
         return self._child
 
     def end(self) -> None:

@@ -22,11 +22,10 @@ def entries() -> Iterator[os.DirEntry[str]]:
     left = ["."]
     while left:
         try:
-            found = [
-                it for it in os.scandir(left.pop(0)) if not it.name.startswith(".ciro-") and it.path != "./outputs"
-            ]
+            listed = list(os.scandir(left.pop(0)))
         except OSError:
             continue
+        found = [it for it in listed if not it.name.startswith(".ciro-") and it.path != "./outputs"]
         left += [entry.path for entry in found if entry.is_dir(follow_symlinks=False) and entry.name[0] != "."]
         yield from found
 

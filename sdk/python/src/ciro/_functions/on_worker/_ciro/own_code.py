@@ -15,6 +15,5 @@ def is_own_code(code: types.CodeType) -> bool:
 def is_own(kind: type | types.FunctionType) -> bool:
     """Whether the class or the function is of the client's script or project, and not of a library."""
     module = sys.modules.get(kind.__module__)
-    return (
-        module is None or module.__name__ == "__main__" or "/.ciro-modules/" in (getattr(module, "__file__", "") or "")
-    )
+    file = getattr(module, "__file__", "") or ""
+    return module is None or module.__name__ == "__main__" or "/.ciro-modules/" in file

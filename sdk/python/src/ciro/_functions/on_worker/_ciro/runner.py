@@ -74,16 +74,13 @@ def serve_jobs(files: str, outputs: str, is_kept: bool) -> None:
     worker, journal, variables = kept.Worker(), Journal(files), dict[str, str]()
 
     def serve(order: Any) -> None:
-        own_variables, settings, calls, before, first = order
+        (own_variables, settings, calls, before), first = order
         for name in variables.keys() - own_variables.keys():
             os.environ.pop(name, None)
         variables.update(own_variables)
         os.environ.update(own_variables)
         journal.results()
         run_calls(calls, settings, journal, files, before, first)
-
-    def start(order: tuple[object, ...], first: int) -> Running:
-        return children.begin((*order, first))
 
     children = kept.Children(serve, worker)
     os.environ.update({**kept.SHORT_SPINS, **os.environ})
@@ -94,7 +91,7 @@ def serve_jobs(files: str, outputs: str, is_kept: bool) -> None:
             writes = Writes(settings["writes"])
         journal.clear()
         order = job.variables, settings, calls, left_files.versions()
-        run_in_child(functools.partial(start, order), len(calls), settings, journal)
+        run_in_child(functools.partial(children.begin, order), len(calls), settings, journal)
         results = journal.results()
         failure_log.write(results)
         if not is_kept or settings["writes"] or os.listdir(outputs):
