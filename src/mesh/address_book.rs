@@ -116,6 +116,14 @@ impl AddressBook {
         entry.addresses.push(address);
     }
 
+    /// Drops a reported address at which another peer answers. The first answer ends a dial to all addresses.
+    pub fn unlearn(&mut self, peer: PeerId, dialled: &Multiaddr) {
+        let Some(entry) = self.entries.get_mut(&peer) else { return };
+        if let Some(at) = entry.addresses.iter().skip(entry.configured).position(|known| dialled.starts_with(known)) {
+            entry.addresses.remove(entry.configured + at);
+        }
+    }
+
     pub fn set_members<'a>(&mut self, members: impl Iterator<Item = &'a PeerId>) {
         for entry in self.entries.values_mut() {
             entry.member = false;

@@ -341,6 +341,8 @@ impl EventLoop {
         self.address_book.failed(peer, clock::instant(), rand::random());
         if let DialError::WrongPeerId { obtained, address } = error {
             warn!(expected = %peer, %obtained, %address, "another peer answers at this address");
+            self.address_book.unlearn(peer, address);
+            self.show_addresses(peer);
         } else {
             debug!(%peer, %error, "dial failed");
         }

@@ -187,6 +187,10 @@ impl EventLoop {
             if let Some(Protocol::P2p(_)) = address.iter().last() {
                 address.pop();
             }
+            // Many hosts have the same private address, such as that of Docker's bridge.
+            if self.swarm.listeners().any(|own| *own == address) {
+                continue;
+            }
             if routes && let Some(kad) = self.swarm.behaviour_mut().kad.as_mut() {
                 kad.add_address(remote, address.clone());
             }
