@@ -3,10 +3,13 @@
 //! A node behind 1:1 NAT, as in most clouds, listens on a private address only. Members report the IP address that its
 //! connections come from. If that one is public, it is combined with the ports that the node listens on.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
+use ciro_domain::PeerId;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
+
+use super::identity::from_libp2p;
 
 /// `tcp` or `quic`; `None` if the address is not supported.
 pub(super) fn transport(address: &Multiaddr) -> Option<&'static str> {
@@ -28,6 +31,17 @@ pub(super) fn ip(address: &Multiaddr) -> Option<IpAddr> {
         Protocol::Ip6(ip) => Some(ip.into()),
         _ => None,
     }
+}
+
+pub(super) fn tcp_socket(address: &Multiaddr) -> Option<SocketAddr> {
+    let Protocol::Tcp(port) = address.iter().nth(1)? else { return None };
+    Some(SocketAddr::new(ip(address)?, port))
+}
+
+/// The peer that the address ends with.
+pub(super) fn peer(address: &Multiaddr) -> Option<PeerId> {
+    let Protocol::P2p(peer) = address.iter().last()? else { return None };
+    from_libp2p(&peer)
 }
 
 fn ip_in(address: &str) -> Option<IpAddr> {

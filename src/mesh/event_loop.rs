@@ -78,6 +78,8 @@ pub(super) enum Command {
     Redial,
     /// Moves one connection from QUIC to TCP.
     LeaveQuic,
+    /// The TCP connection to this member loses packets.
+    LeaveTcp(PeerId),
     /// The peer's present process has run for this long only.
     Restarted(PeerId, Duration),
 }
@@ -275,6 +277,7 @@ impl EventLoop {
                     let _ = self.swarm.disconnect_peer_id(to_libp2p(peer));
                 }
             }
+            Command::LeaveTcp(peer) => self.leave_tcp(peer),
             Command::Restarted(peer, uptime) => self.close_older(peer, uptime),
         }
     }
@@ -301,7 +304,7 @@ impl EventLoop {
         let permit = self.dials_left.clone().map(Semaphore::try_acquire_owned).transpose();
         let Ok(permit) = permit else { return false };
         let addresses = match self.shared.role {
-            // Members are needed for a majority: all addresses are dialled in parallel.
+            // Members are needed for a majority: all addresses are dialled in parallel, those for TCP a little earlier.
             Role::Coordinator => self.address_book.addresses(peer).to_vec(),
             // TCP has the larger windows and needs no keep-alive, and a host closes it when the process has ended.
             Role::Worker => self.address_book.one_way(peer, "tcp"),

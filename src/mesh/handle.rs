@@ -22,11 +22,13 @@ use super::gossip::{BODY_MAX, Gossip, Topics};
 use super::identity::to_libp2p;
 use super::inbound::{Acceptor, INBOX_QUEUE, Request, queues};
 use super::listen::bind;
+use super::near;
 use super::outbound::Lanes;
 use super::pipe::{self, Incoming, Pipe, Pipes};
 use super::shared::Shared;
 use super::{
-    Audience, Error, Footprint, Identity, Lane, Options, PeerView, Stats, Topic, addresses, process_probe, transports,
+    Audience, Error, Footprint, Identity, Lane, Options, PeerView, Role, Stats, Topic, addresses, process_probe,
+    transports,
 };
 
 /// Commands to the event loop. When the queue is full, opening a stream waits.
@@ -205,6 +207,10 @@ impl Parts {
             open: HashMap::new(),
         };
         tasks.spawn_until_stopped("mesh-accept", acceptor.run(self.accepted));
+        if options.role == Role::Coordinator {
+            let watch = near::watch_losses(self.shared.clone(), self.commands.clone(), tasks.clone());
+            tasks.spawn_until_stopped("mesh-losses", watch);
+        }
         tasks.spawn("mesh", self.event_loop.run(self.inputs, tasks.token().clone()));
         let handle = Handle {
             lanes: Lanes::new(self.shared.clone(), self.commands.clone(), tasks.clone()),

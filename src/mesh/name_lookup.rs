@@ -16,7 +16,7 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, Transport};
 use parking_lot::Mutex;
 
-use super::identity::from_libp2p;
+use super::addresses;
 use super::shared::Shared;
 
 pub(super) struct NameLookup<O> {
@@ -33,8 +33,7 @@ impl<O> NameLookup<O> {
     }
 
     fn resolver(&self, address: &Multiaddr) -> &Resolver {
-        let Some(Protocol::P2p(peer)) = address.iter().last() else { return &self.for_others };
-        let is_member = from_libp2p(&peer).is_some_and(|peer| self.shared.is_member(peer));
+        let is_member = addresses::peer(address).is_some_and(|peer| self.shared.is_member(peer));
         if is_member { &self.for_members } else { &self.for_others }
     }
 }

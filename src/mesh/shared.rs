@@ -19,6 +19,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::address_book::with_peer;
 use super::counters::{LaneCounters, TopicCounters, read};
 use super::distance::{Pings, network_time};
+use super::near::Preference;
 use super::token_bucket::Bucket;
 use super::{Lane, PeerView, Role, Stats, Topic, addresses};
 
@@ -62,6 +63,7 @@ pub(super) struct Shared {
 pub(super) struct Record {
     pub addresses: Vec<Multiaddr>,
     pub links: Vec<Link>,
+    pub preference: Preference,
     processes: ProcessHistory,
     /// When two processes that use the peer's key alternated last.
     alternated: Option<Instant>,

@@ -7,6 +7,7 @@ mod gossip;
 mod pipes;
 mod requests;
 mod strangers;
+mod transports;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -8,16 +8,17 @@ use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
 use libp2p::core::upgrade::Version;
 use libp2p::swarm::Swarm;
-use libp2p::{PeerId, SwarmBuilder, Transport as _, noise, quic, tcp, yamux};
+use libp2p::{PeerId, SwarmBuilder, Transport, noise, quic, tcp, yamux};
 use prometheus_client::registry::Registry;
 use socket2::SockRef;
 use tracing::debug;
 
 use super::behaviour::Behaviour;
+use super::head_start::HeadStart;
 use super::identity::from_libp2p;
 use super::name_lookup::NameLookup;
 use super::shared::{CONNECTIONS_FEW, Shared};
-use super::{Error, Identity, Options, Role};
+use super::{Error, Identity, Options, Role, addresses};
 
 /// Connections have no idle timeout: they stay until one side closes them or they break.
 const IDLE: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -62,7 +63,8 @@ pub(super) fn swarm(
     registry: Option<&mut Registry>,
 ) -> Result<Swarm<Behaviour>, Error> {
     let window = window(options.max_connections);
-    let both = quic(identity, options.role, window).or_transport(tcp(identity, window, shared.clone())?);
+    let quic = after_tcp(quic(identity, options.role, window), shared.clone());
+    let both = quic.or_transport(tcp(identity, window, shared.clone())?);
     let transport = NameLookup::new(both.map(|either, _| either.into_inner()).boxed(), shared);
     let builder = SwarmBuilder::with_existing_identity(identity.keypair().clone()).with_tokio();
     let builder = builder.with_other_transport(|_| transport).map_err(never)?;
@@ -88,6 +90,15 @@ fn quic(identity: &Identity, role: Role, window: u32) -> Boxed<(PeerId, StreamMu
     quic::tokio::Transport::new(config).map(|(peer, connection), _| (peer, StreamMuxerBox::new(connection))).boxed()
 }
 
+/// Only coordinators dial both transports at once. See [`super::near`].
+fn after_tcp(inner: Boxed<(PeerId, StreamMuxerBox)>, shared: Arc<Shared>) -> Boxed<(PeerId, StreamMuxerBox)> {
+    if shared.role == Role::Worker {
+        return inner;
+    }
+    let wait_for = move |peer| shared.update(peer, |record| record.head_start()).flatten();
+    Transport::boxed(HeadStart { inner, wait_for })
+}
+
 /// TCP with Noise and Yamux.
 fn tcp(identity: &Identity, window: u32, shared: Arc<Shared>) -> Result<Boxed<(PeerId, StreamMuxerBox)>, Error> {
     let noise =
@@ -98,8 +109,11 @@ fn tcp(identity: &Identity, window: u32, shared: Arc<Shared>) -> Result<Boxed<(P
         }
         stream
     });
-    let streams = sockets.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(move |peer, _| {
-        let is_member = from_libp2p(peer).is_some_and(|peer| shared.is_member(peer));
+    let streams = sockets.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(move |peer, endpoint| {
+        let remote = addresses::tcp_socket(endpoint.get_remote_address());
+        let member = from_libp2p(peer).filter(|peer| shared.is_member(*peer));
+        let is_member = member.is_some();
+        member.and_then(|member| shared.update(member, |record| record.preference.tcp_remote = remote));
         multiplexing(if is_member || !shared.has_more_connections(CONNECTIONS_FEW) { WINDOW_LARGE } else { window })
     });
     Ok(streams.boxed())

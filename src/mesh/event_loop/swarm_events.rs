@@ -10,7 +10,7 @@ use libp2p::gossipsub::{self, MessageAcceptance, MessageId};
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::{ConnectionError, ConnectionId};
 use libp2p::{identify, kad, mdns, ping};
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::EventLoop;
 use crate::behaviour::{BehaviourEvent, network_name, network_protocol};
@@ -18,7 +18,7 @@ use crate::counters::count;
 use crate::gossip::{Gossip, Validation, ValidationResult};
 use crate::identity::{from_libp2p, to_libp2p};
 use crate::rate_limit::Admission;
-use crate::shared::Link;
+use crate::shared::{Link, Record};
 use crate::{address_book, addresses, agent_version, gossip_filter};
 
 /// A connection this old cannot be the other half of a simultaneous dial.
@@ -197,6 +197,23 @@ impl EventLoop {
             self.address_book.learn(peer, address);
         }
         self.show_addresses(peer);
+        self.leave_quic_if_near(peer);
+    }
+
+    fn leave_quic_if_near(&mut self, peer: PeerId) {
+        let are_members = self.is_member(peer) && self.is_member(self.shared.me);
+        if are_members && self.shared.update(peer, Record::leaves_quic) == Some(true) {
+            debug!(%peer, "new connection over QUIC closed, to use TCP");
+            let _ = self.swarm.disconnect_peer_id(to_libp2p(peer));
+        }
+    }
+
+    pub(super) fn leave_tcp(&mut self, peer: PeerId) {
+        let links = self.shared.update(peer, |record| record.leaves_tcp().then(|| record.links.clone())).flatten();
+        for link in links.into_iter().flatten().filter(|link| link.transport == "tcp") {
+            info!(%peer, "the link to this member loses packets: its connection over TCP is closed, to use QUIC");
+            self.swarm.close_connection(link.id);
+        }
     }
 
     fn on_discovered(&mut self, found: Vec<(libp2p::PeerId, libp2p::Multiaddr)>) {

@@ -1,0 +1,190 @@
+//! Near members use TCP, which moves a file for much less CPU time than QUIC, unless their link loses packets.
+//!
+//! A coordinator dials both transports, and TCP gets a [`HEAD_START`]. So TCP wins only if the peer is near. A lost
+//! packet stops all lanes of a TCP connection for up to 200 ms, so a link that loses some goes back to QUIC.
+//!
+//! Invariants
+//!
+//! * No connection is opened beside an older one, which the peer would take for a restart.
+//! * The moves are limited, so two members that disagree, or that can use only one transport, come to rest.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ciro_base::tasks::Tasks;
+use ciro_domain::PeerId;
+use tokio::sync::mpsc;
+
+use super::addresses::transport;
+use super::event_loop::Command;
+use super::shared::{Record, Shared};
+use super::tcp_counts::{self, Counts};
+
+/// TCP needs four round trips more than QUIC, so it wins up to a round trip of about 10 ms.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// A near peer names its addresses within this time after connecting. Few requests are under way by then.
+const NEW_FOR: Duration = Duration::from_millis(100);
+
+/// How often TCP is left while no connection over QUIC follows. UDP may be blocked.
+const TRIES_MAX: u8 = 3;
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+
+/// Samples with a loss after which a link is judged. A short outage has fewer.
+const SAMPLES_WITH_LOSS: u32 = 5;
+
+/// A link is lossy if it loses one of so many segments. A full queue loses fewer.
+const LOSSY_ONE_IN: u64 = 300;
+
+/// The transport that this node wants for a peer.
+#[derive(Default)]
+pub(super) struct Preference {
+    /// The other end of the last TCP connection.
+    pub tcp_remote: Option<SocketAddr>,
+    has_left_quic: bool,
+    times_left_tcp: u8,
+}
+
+impl Record {
+    /// How long a dial over QUIC waits for TCP.
+    pub fn head_start(&self) -> Option<Duration> {
+        (self.has_address("tcp") && self.preference.times_left_tcp == 0).then_some(HEAD_START)
+    }
+
+    /// Whether to dial again, now that the peer has named its addresses. The first dial may have had none for TCP.
+    pub fn leaves_quic(&mut self) -> bool {
+        let is_new_quic =
+            matches!(&self.links[..], [it] if it.transport == "quic" && it.established.elapsed() < NEW_FOR);
+        let leaves = is_new_quic && self.head_start().is_some() && !self.preference.has_left_quic;
+        self.preference.has_left_quic |= leaves;
+        leaves
+    }
+
+    /// Whether to close the TCP connections of a link that has turned out to be lossy.
+    pub fn leaves_tcp(&mut self) -> bool {
+        let leaves = self.has_address("quic") && self.preference.times_left_tcp < TRIES_MAX;
+        self.preference.times_left_tcp += u8::from(leaves);
+        leaves
+    }
+
+    /// The other end of the TCP connection to watch. A far peer has TCP only because it was named so.
+    fn watched(&mut self) -> Option<SocketAddr> {
+        let has = |wanted| self.links.iter().any(|link| link.transport == wanted);
+        if has("quic") {
+            self.preference.times_left_tcp = self.preference.times_left_tcp.min(1);
+        }
+        self.preference.tcp_remote.filter(|_| has("tcp") && self.pings.round_trip() < HEAD_START)
+    }
+
+    fn has_address(&self, wanted: &str) -> bool {
+        self.addresses.iter().any(|address| transport(address) == Some(wanted))
+    }
+}
+
+/// Reports the near members whose TCP connections lose packets. If the kernel does not tell, they stay with TCP.
+pub(super) async fn watch_losses(shared: Arc<Shared>, commands: mpsc::Sender<Command>, tasks: Tasks) {
+    let mut all = HashMap::<PeerId, Losses>::new();
+    loop {
+        tokio::time::sleep(SAMPLE_EVERY).await;
+        let members = shared.members();
+        all.retain(|member, _| members.contains(member));
+        for &member in members.iter().filter(|member| shared.is_connected(**member)) {
+            let Some(remote) = shared.update(member, Record::watched).flatten() else { continue };
+            let Ok(Ok(counts)) = tasks.spawn_blocking(move || tcp_counts::to(remote)).await else { continue };
+            if all.entry(member).or_default().is_lossy(counts) {
+                // If the queue is full, the next verdict repeats the command.
+                let _ = commands.try_send(Command::LeaveTcp(member));
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+struct Losses {
+    /// The counts at the last verdict, and at the last sample.
+    judged: Counts,
+    last: Counts,
+    samples_with_loss: u32,
+}
+
+impl Losses {
+    fn is_lossy(&mut self, now: Counts) -> bool {
+        let is_other_connection = now.sent < self.last.sent;
+        if is_other_connection {
+            *self = Self { judged: now, last: now, samples_with_loss: 0 };
+        }
+        self.samples_with_loss += u32::from(now.lost > self.last.lost);
+        self.last = now;
+        if self.samples_with_loss < SAMPLES_WITH_LOSS {
+            return false;
+        }
+        let (sent, lost) = (now.sent - self.judged.sent, now.lost.saturating_sub(self.judged.lost));
+        (self.judged, self.samples_with_loss) = (now, 0);
+        lost * LOSSY_ONE_IN >= sent
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ciro_base::clock;
+    use libp2p::swarm::ConnectionId;
+
+    use super::*;
+    use crate::shared::Link;
+
+    /// The number of the first sample after which the link counts as lossy. Each has its sent and its lost segments.
+    fn lossy_after(samples: &[&[(u64, u64)]]) -> Option<usize> {
+        let (mut losses, mut sum) = (Losses::default(), Counts::default());
+        samples.concat().iter().position(|(sent, lost)| {
+            sum = Counts { sent: sum.sent + sent, lost: sum.lost + lost };
+            losses.is_lossy(sum)
+        })
+    }
+
+    #[test]
+    fn steady_losses_count_and_an_outage_or_a_full_queue_does_not() {
+        let (clean, one_percent) = ([(50, 0); 1_000], [(50, 0), (50, 1)].repeat(20));
+        assert_eq!(lossy_after(&[&one_percent]), Some(9));
+        assert_eq!(lossy_after(&[&clean, &one_percent]), Some(1_019), "a long clean time delays it by one verdict");
+        assert_eq!(lossy_after(&[&[(900, 800), (3, 2), (1, 1)], &clean]), None, "an outage");
+        assert_eq!(lossy_after(&[&[(17_000, 10); 100]]), None, "a full queue");
+    }
+
+    #[test]
+    fn a_new_connection_is_judged_by_itself() {
+        let mut losses = Losses::default();
+        assert!(!(1..5).any(|lost| losses.is_lossy(Counts { sent: 100, lost })));
+        assert!(!(0..5).any(|lost| losses.is_lossy(Counts { sent: 50, lost })));
+    }
+
+    fn connected(transport: &'static str, age: Duration) -> Record {
+        let addresses = ["tcp/1", "udp/1/quic-v1"].map(|end| format!("/ip4/192.0.2.1/{end}").parse().unwrap());
+        let (id, since, established) = (ConnectionId::new_unchecked(1), clock::now(), clock::instant() - age);
+        let remote = libp2p::Multiaddr::empty();
+        let mut record = Record::default();
+        record.addresses = addresses.into();
+        record.links = vec![Link { id, since, established, inbound: false, transport, remote, process_id: None }];
+        record
+    }
+
+    #[test]
+    fn only_a_new_connection_leaves_quic_and_only_once() {
+        assert!(!connected("quic", NEW_FOR).leaves_quic() && !connected("tcp", Duration::ZERO).leaves_quic());
+        let mut record = connected("quic", Duration::ZERO);
+        record.links[0].established += Duration::from_secs(600);
+        assert_eq!([record.leaves_quic(), record.leaves_quic()], [true, false]);
+    }
+
+    #[test]
+    fn a_lossy_link_gives_tcp_no_head_start_and_comes_to_rest_without_udp() {
+        let mut record = connected("tcp", Duration::ZERO);
+        assert_eq!(record.head_start(), Some(HEAD_START));
+        assert_eq!([(); 5].map(|()| record.leaves_tcp()), [true, true, true, false, false]);
+        record.links[0].transport = "quic";
+        assert_eq!((record.watched(), record.head_start()), (None, None));
+        assert!(record.leaves_tcp(), "QUIC works, so a later TCP connection is left again");
+    }
+}
