@@ -14,10 +14,11 @@ use futures::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
+use super::senders::{Sender, Turns};
 use super::{Error, Files};
 
-/// Downloads at once, and as many checks. Each holds up to 4 MiB.
-const AT_ONCE: usize = 8;
+/// Checks at once. Each holds up to 4 MiB.
+const CHECKS_MAX: usize = 8;
 
 /// Blocks that a repair requests ahead.
 const BLOCKS_AHEAD: usize = 4;
@@ -27,7 +28,7 @@ pub(super) type Outcome = watch::Receiver<Option<Result<(), Error>>>;
 /// The files that this node checks or downloads.
 pub(super) struct Downloads {
     running: Mutex<HashMap<Digest, Running>>,
-    downloads: Semaphore,
+    turns: Turns,
     checks: Semaphore,
     bytes: AtomicU64,
 }
@@ -36,12 +37,21 @@ struct Running {
     outcome: Outcome,
     /// Another member has asked for it.
     is_of_upload: bool,
+    /// The member that has asked for it last.
+    sender: watch::Sender<Option<NodeId>>,
+}
+
+impl Running {
+    fn join(&self, sender: Option<NodeId>) -> Outcome {
+        self.sender.send_if_modified(|last| sender.is_some() && std::mem::replace(last, sender) != sender);
+        self.outcome.clone()
+    }
 }
 
 impl Default for Downloads {
     fn default() -> Self {
-        let (downloads, checks) = (Semaphore::new(AT_ONCE), Semaphore::new(AT_ONCE));
-        Self { running: Mutex::default(), downloads, checks, bytes: AtomicU64::new(0) }
+        let (turns, checks) = (Turns::default(), Semaphore::new(CHECKS_MAX));
+        Self { running: Mutex::default(), turns, checks, bytes: AtomicU64::new(0) }
     }
 }
 
@@ -72,28 +82,29 @@ impl Files {
         }
         let start = || {
             let (files, (ended, outcome)) = (self.clone(), watch::channel(None));
+            let (sender, last) = watch::channel(first);
             self.0.tasks.spawn_until_stopped("files-download", async move {
-                let copied = files.check_or_download(file, first).await;
+                let copied = files.check_or_download(file, Sender::new(last)).await;
                 if copied.is_ok() {
                     files.0.inventory.lock().note_copied(file.sha256);
                 }
                 files.0.downloads.running.lock().remove(&file.sha256);
                 ended.send_replace(Some(copied));
             });
-            Running { outcome, is_of_upload: first.is_some() }
+            Running { outcome, is_of_upload: first.is_some(), sender }
         };
-        let outcome = self.0.downloads.running.lock().entry(file.sha256).or_insert_with(start).outcome.clone();
+        let outcome = self.0.downloads.running.lock().entry(file.sha256).or_insert_with(start).join(first);
         outcome_of(outcome).await
     }
 
-    async fn check_or_download(&self, file: FileRef, first: Option<NodeId>) -> Result<(), Error> {
+    async fn check_or_download(&self, file: FileRef, mut sender: Sender) -> Result<(), Error> {
         let disk = &self.0.disk;
-        let is_first_copy = first.is_some() && disk.blobs.condition(&file.sha256).is_none();
+        let is_first_copy = sender.now().is_some() && disk.blobs.condition(&file.sha256).is_none();
         let was_intact = disk.has(file) && self.is_own_copy_intact(file).await?;
         self.examine_own(file.sha256).await;
         if !disk.has(file) {
-            let _permit = self.0.downloads.downloads.acquire().await;
-            self.download(file, first).await?;
+            let _turn = self.0.downloads.turns.take(&mut sender).await;
+            self.download(file, &mut sender).await?;
         }
         disk.note_checked(file.sha256, !was_intact && !is_first_copy);
         Ok(())
@@ -111,13 +122,13 @@ impl Files {
         Ok(true)
     }
 
-    async fn download(&self, file: FileRef, first: Option<NodeId>) -> Result<(), Error> {
+    async fn download(&self, file: FileRef, sender: &mut Sender) -> Result<(), Error> {
         let is_repair = self.0.disk.blobs.condition(&file.sha256).is_some();
         let mut draft = self.draft(file.size).await?;
         let mut guessed_at = None;
         let filled = match is_repair {
             true => self.fill_by_blocks(&mut draft, file, &mut guessed_at).await,
-            false => self.fill_from_members(&mut draft, file, first).await,
+            false => self.fill_from_members(&mut draft, file, sender).await,
         };
         let filled = match guessed_at {
             Some((offset, error)) if filled.is_err() || draft.digest().await.is_ok_and(|it| it != file.sha256) => {
@@ -136,14 +147,21 @@ impl Files {
         Ok(())
     }
 
+    async fn fill_from_members(&self, draft: &mut BlobWriter, file: FileRef, sender: &mut Sender) -> Result<(), Error> {
+        while draft.size() < file.size {
+            self.fill_until_replaced(draft, file, sender).await?;
+        }
+        Ok(())
+    }
+
     /// Downloads from one member at a time. Where that fails, the block comes from any member, and the next one goes on.
-    async fn fill_from_members(
+    async fn fill_until_replaced(
         &self,
         draft: &mut BlobWriter,
         file: FileRef,
-        first: Option<NodeId>,
+        sender: &mut Sender,
     ) -> Result<(), Error> {
-        let mesh = &self.0.mesh;
+        let (mesh, first) = (&self.0.mesh, sender.now());
         let others =
             self.other_members().into_iter().filter(|other| Some(*other) != first && mesh.is_connected(*other));
         let mut members = first.into_iter().chain(others).collect::<Vec<_>>().into_iter().cycle();
@@ -152,8 +170,12 @@ impl Files {
             let before = draft.size();
             if let Some(member) = members.next() {
                 let mut parts = fetch::file(mesh, member, file.sha256, draft.size()..file.size);
-                while let Some(Ok(part)) = parts.next().await {
-                    self.append(draft, file, &part).await?;
+                loop {
+                    match sender.unless_replaced(parts.next()).await {
+                        Some(Some(Ok(part))) => self.append(draft, file, &part).await?,
+                        Some(_) => break,
+                        None => return Ok(()),
+                    }
                 }
             }
             let Some((offset, length)) = blob_store::parts(draft.size()..file.size, BLOCK).next() else {
@@ -162,7 +184,10 @@ impl Files {
             if offset > before {
                 give_up = clock::instant() + fetch::OUTAGE_MAX;
             }
-            match self.read_from_any(file.sha256, offset, length).await {
+            let Some(block) = sender.unless_replaced(self.read_from_any(file.sha256, offset, length)).await else {
+                return Ok(());
+            };
+            match block {
                 Err(Error::Unavailable(_)) if clock::instant() < give_up => {
                     tokio::time::sleep(fetch::OUTAGE_PAUSE).await
                 }

@@ -30,6 +30,7 @@ mod relay;
 mod repair;
 mod requests;
 mod room;
+mod senders;
 #[cfg(test)]
 mod sim;
 mod store;
