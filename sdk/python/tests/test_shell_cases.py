@@ -408,6 +408,17 @@ def test_a_real_tool_parallel_calls_an_exported_function(env):
     assert "leave it out" in with_function("parallel --env turn turn {} other ::: *").stderr
 
 
+@NEEDS_TOOLS
+def test_a_real_tool_runs_in_bash_what_it_would_run_in_bash_here(env):
+    recipe = "all:\n\t@echo f{1..2}\n"
+    plant("here", {"plain.mk": recipe, "bash.mk": f"SHELL := /bin/bash\n{recipe}"})
+    env |= {"PARALLEL_SHELL": guarded_shell()}
+    makes = "make -f bash.mk SHELL=ciro-sh; make -f plain.mk SHELL=ciro-sh"
+    script = "parallel 'false &>/dev/null || echo {}' ::: failed; " + makes
+    plain = run(env, "sh", "-c", "echo f{1..2}").stdout
+    assert run(env, "sh", "-c", f"cd here; {script}").stdout == f"failed\nf1 f2\n{plain}"
+
+
 def snakemake(env, rule, tree):
     plant("here", tree | {"Snakefile": f'rule one:\n    input: "in"\n    output: "out"\n{rule}', "in": "2\n1\n"})
     command = [f"{TOOLS}/snakemake", "--cores", "1", "--default-resources", "shell_exec='ciro-sh'"]

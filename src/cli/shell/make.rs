@@ -41,12 +41,18 @@ impl Make {
             }
             _ => false,
         };
+        text.contains('\n') && (tokens.windows(2).any(has_prefix) || self.has_line(|it| it.starts_with(".ONESHELL")))
+    }
+
+    pub fn uses_bash(&self) -> bool {
+        self.has_line(|line| line.trim_start_matches("export ").starts_with("SHELL") && line.contains("bash"))
+    }
+
+    fn has_line(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
         let usual = ["GNUmakefile", "makefile", "Makefile"].map(PathBuf::from);
-        let has_target = |file: &PathBuf| {
-            file.is_file() && report::read(file).split(|byte| *byte == b'\n').any(|line| line.starts_with(b".ONESHELL"))
-        };
-        text.contains('\n')
-            && (tokens.windows(2).any(has_prefix) || usual.iter().chain(&self.arguments).any(has_target))
+        let is_small = |file: &&PathBuf| file.metadata().is_ok_and(|it| it.is_file() && it.len() < 16 << 20);
+        let mut makefiles = usual.iter().chain(&self.arguments).filter(is_small);
+        makefiles.any(|file| String::from_utf8_lossy(&report::read(file)).lines().any(&is_wanted))
     }
 
     /// The variables that its Makefile exports, or that its command line sets.

@@ -44,7 +44,6 @@ pub(super) fn with_functions(line: &Line, exported: &Environment, here: &Path) -
         let take = |name| functions.remove(&format!("{FUNCTION}{name}%%")).map(|body| format!("{name} {body}"));
         let Some(definition) = programs.find_map(take) else { break };
         line.text = format!("{definition}\n{}", line.text);
-        line.shell[0] = "bash".to_owned();
     }
     line
 }

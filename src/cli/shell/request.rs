@@ -125,8 +125,12 @@ fn command(line: &Line, text: &str, reading: &Reading, around: &Surroundings<'_>
         reading.assigned.iter().filter(|name| is_name(name.as_bytes()) && around.exported.contains_key(*name));
     let exports: String = exported.map(|name| format!("export {name}; ")).collect();
     let text = format!("{exports}{text}");
-    let words = line.shell.iter().chain([&text]).chain(&line.arguments);
-    let command = Vec::from_iter(words.map(|word| quoted(word))).join(" ");
+    let mut words = Vec::from_iter(line.shell.iter().chain([&text]).chain(&line.arguments).map(|word| quoted(word)));
+    if around.make.as_ref().map_or(around.exported.contains_key("PARALLEL_SEQ"), make::Make::uses_bash) {
+        // The tool itself would run the line in bash. An image without it keeps its shell.
+        words[0] = format!("\"$(command -v bash || echo {})\"", words[0]);
+    }
+    let command = words.join(" ");
     match around.input {
         Input::Empty => format!("exec {command} </dev/null"),
         Input::Withheld => format!("exec {command}"),
