@@ -50,6 +50,7 @@ def test_each_method_gives_what_a_pool_of_python_gives(ciro, caplog):
     print("seed", seed := random.getrandbits(32))
     drawn = random.Random(seed).choices(range(1, 9), k=20)
     with ciro.pool(3, packages=[]) as ours, multiprocessing.pool.ThreadPool(3) as theirs:
+        assert ours._processes == theirs._processes, "programs read this private name"
         for numbers in [[], drawn, [*drawn[:5], 0, 0]]:
             assert all_methods(ours, numbers) == all_methods(theirs, numbers)
     assert caplog.messages == []

@@ -70,7 +70,7 @@ def _cell(value: object) -> str:
 
 def _show(line: str, stream: str | None) -> None:
     """On Windows, a file or a pipe has an encoding that lacks most characters."""
-    file = sys.stderr if stream == "stderr" or line.startswith(prints.PREFIX) else sys.stdout
+    file = sys.stderr if stream == "stderr" or line.startswith((prints.PREFIX, "--- attempt ")) else sys.stdout
     encoding = getattr(file, "encoding", None) or "utf-8"
     print(line.removeprefix(prints.PREFIX).encode(encoding, "replace").decode(encoding), file=file, flush=True)
 

@@ -35,7 +35,7 @@ class Pool(multiprocessing.pool.Pool):
         # A cache lasts as long as the worker's process.
         self._start = initializer and functools.cache(lambda: initializer(*arguments))
         self._setting, self._room = threading.RLock(), threading.Semaphore(_AHEAD * executor._max_workers)
-        self._errors, self._in_callback = dict[int, list[BaseException]](), -1
+        self._errors, self._in_callback, self._processes = dict[int, list[BaseException]](), -1, executor._max_workers
         given = self._taskqueue, self._send, queue.SimpleQueue[None](), (), self._cache
         self._sender: Any = threading.Thread(target=_standard.Pool._handle_tasks, args=given, daemon=True)
         vars(self._sender).update(_state=_standard.RUN)

@@ -48,7 +48,8 @@ def _warn_of_path(path: Path, origin: Origin) -> None:
     if path.is_absolute() or path.parts[0] == "..":
         subject, advice = path.parent, f"pass it in shared={{{path.name!r}: Path(…)}}, and use that relative name"
     else:
-        subject, advice = Path(path.parts[0]), f"add shared={{{path.parts[0]!r}: Path({path.parts[0]!r})}}"
+        option = "files" if any(it.is_relative_to(Path(path.parts[0]).absolute()) for it in origin.writes) else "shared"
+        subject, advice = Path(path.parts[0]), f"add {option}={{{path.parts[0]!r}: Path({path.parts[0]!r})}}"
     text = f"the function has looked for {path}, which exists here and not on the worker: {advice}"
     text += ". If it writes there, name the directory in writes=[…] instead" * path.is_dir()
     origin.warned.once(f"path {subject}", printable(text))
