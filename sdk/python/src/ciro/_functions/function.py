@@ -46,10 +46,8 @@ class Wrapper(Generic[P, R]):
         functools.update_wrapper(self, function, updated=())
         self._launcher, self._function, self._options = launcher, function, options
         # A decorator runs before its module has the name. A function of a library is imported as usual.
-        if (
-            inspect.isfunction(function)
-            and getattr(inspect.getmodule(function), function.__name__, None) is not function
-        ):
+        module = inspect.getmodule(function)
+        if inspect.isfunction(function) and getattr(module, function.__name__, None) is not function:
             defining_modules.add(function.__module__)
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:

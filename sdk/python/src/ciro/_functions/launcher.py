@@ -298,13 +298,11 @@ class Launcher:
         return packages
 
     async def _announce(self, items: list[Item]) -> None:
-        lacking = [it["size"] async for it, is_there in in_order(map(self._look_for, items), 4) if not is_there]
-        if sum(lacking) > _LARGE_BYTES:
-            log.warning("uploading %d MB of packages that the cluster lacks", sum(lacking) // 10**6)
-
-    async def _look_for(self, item: Item) -> tuple[Item, bool]:
-        answer = await self._transport.call("POST", f"/files/{item['sha256']}/upload", {"size": item["size"]})
-        return item, answer["stored"]
+        asked = (self._transport.call("POST", f"/files/{it['sha256']}/upload", {"size": it["size"]}) for it in items)
+        answers = [answer async for answer in in_order(asked, 4)]
+        lacking = sum(item["size"] for item, answer in zip(items, answers, strict=True) if not answer["stored"])
+        if lacking > _LARGE_BYTES:
+            log.warning("uploading %d MB of packages that the cluster lacks", lacking // 10**6)
 
     async def _store_package(self, path: Path, item: Item) -> None:
         async def send() -> Item:

@@ -151,17 +151,14 @@ class Encoder:
         return [self.encode(list(pair)) for pair in value.items()]
 
     def _of_numpy(self, value: Any) -> object:
-        numpy = sys.modules.get("numpy")
-        if (
-            numpy
-            and isinstance(value, numpy.generic)
-            and value.dtype.kind in ("SU" if self._keeps_scalars else "SUbiuf")
-        ):
+        if not (numpy := sys.modules.get("numpy")):
+            return None
+        if isinstance(value, numpy.generic) and value.dtype.kind in ("SU" if self._keeps_scalars else "SUbiuf"):
             return self.encode(value.item())
-        if numpy and isinstance(value, numpy.generic) and value.dtype.kind in "biufcmM":
+        if isinstance(value, numpy.generic) and value.dtype.kind in "biufcmM":
             return tag("scalar", self.encode(numpy.array([value])))
         # A subclass, such as a masked array, would lose its meaning.
-        if numpy and type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject:
+        if type(value) in (numpy.ndarray, numpy.memmap) and not value.dtype.hasobject:
             return self._written("array", lambda file: numpy.save(file, value, allow_pickle=False))
         return None
 
