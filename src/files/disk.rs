@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
+use bytes::Bytes;
 use ciro_base::clock;
 use ciro_blobs::blob_store::{self, BLOCK, BlobStore, BlobWriter, Condition};
 use ciro_blobs::disk;
@@ -94,10 +95,19 @@ impl Disk {
 
     /// No room is reserved, or idle uploads could take all of it. So it is checked again for each block.
     pub async fn write(&self, draft: &mut BlobWriter, bytes: &[u8]) -> Result<(), Error> {
-        if draft.size() % BLOCK + bytes.len() as u64 >= BLOCK {
-            self.check_room(bytes.len() as u64)?;
-        }
+        self.check_room_of_block(draft, bytes)?;
         draft.write(bytes).await.map_err(|error| self.failed(error))
+    }
+
+    /// As [`Self::write`], for a part from the mesh.
+    pub async fn write_part(&self, draft: &mut BlobWriter, part: Bytes) -> Result<(), Error> {
+        self.check_room_of_block(draft, &part)?;
+        draft.write_part(part).await.map_err(|error| self.failed(error))
+    }
+
+    fn check_room_of_block(&self, draft: &BlobWriter, bytes: &[u8]) -> Result<(), Error> {
+        let length = bytes.len() as u64;
+        if draft.size() % BLOCK + length >= BLOCK { self.check_room(length) } else { Ok(()) }
     }
 
     pub async fn keep(&self, mut draft: BlobWriter, sha256: Digest) -> Result<(), Error> {

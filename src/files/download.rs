@@ -172,7 +172,7 @@ impl Files {
                 let mut parts = fetch::file(mesh, member, file.sha256, draft.size()..file.size);
                 loop {
                     match sender.unless_replaced(parts.next()).await {
-                        Some(Some(Ok(part))) => self.append(draft, file, &part).await?,
+                        Some(Some(Ok(part))) => self.append(draft, file, part).await?,
                         Some(_) => break,
                         None => return Ok(()),
                     }
@@ -191,7 +191,7 @@ impl Files {
                 Err(Error::Unavailable(_)) if clock::instant() < give_up => {
                     tokio::time::sleep(fetch::OUTAGE_PAUSE).await
                 }
-                part => self.append(draft, file, &part?).await?,
+                part => self.append(draft, file, part?).await?,
             }
         }
     }
@@ -215,14 +215,15 @@ impl Files {
                     Bytes::from(own.map_err(|_| error)?)
                 }
             };
-            self.append(draft, file, &block).await?;
+            self.append(draft, file, block).await?;
         }
         Ok(())
     }
 
-    async fn append(&self, draft: &mut BlobWriter, file: FileRef, part: &[u8]) -> Result<(), Error> {
-        self.0.disk.write(draft, part).await?;
-        self.0.downloads.note_progress(part.len() as u64);
+    async fn append(&self, draft: &mut BlobWriter, file: FileRef, part: Bytes) -> Result<(), Error> {
+        let length = part.len() as u64;
+        self.0.disk.write_part(draft, part).await?;
+        self.0.downloads.note_progress(length);
         self.0.inventory.lock().note_progress(file.sha256, draft.size(), clock::instant());
         Ok(())
     }

@@ -249,8 +249,9 @@ impl Files {
         while let Some(part) = parts.next().await {
             match part {
                 Ok(part) => {
-                    self.0.disk.write(&mut draft, &part).await?;
-                    give_up = (give_up + transfer_time(part.len())).min(clock::instant() + STALL_MAX);
+                    let earned = transfer_time(part.len());
+                    self.0.disk.write_part(&mut draft, part).await?;
+                    give_up = (give_up + earned).min(clock::instant() + STALL_MAX);
                 }
                 Err(missed) if is_final(&missed) => return Err(lost(missed.to_string())),
                 Err(_) => {

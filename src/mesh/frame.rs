@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The length is checked before anything is allocated, and memory grows with the bytes that have arrived, not with the
-//! announced length.
+//! announced length. Only an answer of up to one part of a file gets its memory at once.
 
 use std::io;
 use std::time::Duration;
@@ -15,11 +15,15 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
 use super::distance::transfer_time;
+use super::fetch::PART_MAX;
 
 const HEAD: usize = 13;
 
 /// Memory allocated for a body before any of it has arrived, in bytes.
 const FIRST_ALLOCATION: usize = 64 * 1024;
+
+/// A part of a file with the fields around it.
+const WHOLE_ANSWER_MAX: usize = PART_MAX as usize + 1024;
 
 /// Time for a body to arrive, besides what its bytes take on the slowest link.
 const BODY_LIMIT: Duration = Duration::from_secs(30);
@@ -78,6 +82,16 @@ pub(super) async fn read_body(reader: &mut (impl AsyncRead + Unpin), len: usize)
     Ok(body.into())
 }
 
+/// As [`read_body`], on a stream that this node has opened. A body that grows would be copied several times.
+pub(super) async fn read_answer(reader: &mut (impl AsyncRead + Unpin), len: usize) -> io::Result<Bytes> {
+    if len > WHOLE_ANSWER_MAX {
+        return read_body(reader, len).await;
+    }
+    let mut body = vec![0; len];
+    timeout(BODY_LIMIT + transfer_time(len), reader.read_exact(&mut body)).await??;
+    Ok(body.into())
+}
+
 /// Reads a body and discards it.
 pub(super) async fn skip_body(reader: &mut (impl AsyncRead + Unpin), len: usize) -> io::Result<()> {
     tokio::io::copy(&mut reader.take(len as u64), &mut tokio::io::sink()).await.map(drop)
@@ -128,6 +142,10 @@ mod tests {
     async fn a_body_that_ends_early_is_an_error() {
         let error = read_body(&mut b"hel".as_slice(), 5).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+        for len in [5, usize::MAX >> 32] {
+            let error = read_answer(&mut b"hel".as_slice(), len).await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -60,6 +60,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 const BUFFER: usize = 64 * 1024;
 
+/// Small, so that the parts of files bypass it.
+const READ_BUFFER: usize = 8 * 1024;
+
 type Answer = Result<Bytes, String>;
 
 type Queues = HashMap<(PeerId, Lane), Arc<Queue>>;
@@ -267,7 +270,7 @@ impl Task {
         let shared = self.lanes.shared.clone();
         let limit = shared.frame_max(self.lane);
         let reader = InspectReader::new(reader, |bytes: &[u8]| queue.progress.note_received(bytes.len()));
-        let reading = read_answers(BufReader::with_capacity(BUFFER, reader), &pending, &shared, self.lane, limit);
+        let reading = read_answers(BufReader::with_capacity(READ_BUFFER, reader), &pending, &shared, self.lane, limit);
         let writing = write_requests(
             BufWriter::with_capacity(BUFFER, writer),
             &pending,
@@ -368,7 +371,7 @@ async fn read_answers(
     limit: usize,
 ) -> io::Result<()> {
     while let Some(head) = frame::read_head(&mut reader, limit).await? {
-        let body = frame::read_body(&mut reader, head.len).await?;
+        let body = frame::read_answer(&mut reader, head.len).await?;
         count(&shared.lane(lane).bytes_in, body.len());
         // The caller may have given up already.
         let Some(answer) = pending.take(head.id) else { continue };

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::io::BufReader;
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
 use libp2p::core::upgrade::Version;
@@ -49,6 +50,9 @@ const WINDOW_LARGE: u32 = 8 << 20;
 
 /// Bytes that may wait in a TCP socket before they are sent. A heartbeat waits behind no more than these.
 const UNSENT_MAX: u32 = 32 << 10;
+
+/// Bytes that one system call reads from a TCP socket. Noise alone reads 8 KiB. In a crowd the memory is saved.
+const READ_BUFFER: usize = 64 << 10;
 
 /// QUIC streams that a peer may have open; a member needs about 20. Each can hold 32 KiB more than flow control counts,
 /// because whole packets are kept for single bytes in them.
@@ -103,11 +107,13 @@ fn after_tcp(inner: Boxed<(PeerId, StreamMuxerBox)>, shared: Arc<Shared>) -> Box
 fn tcp(identity: &Identity, window: u32, shared: Arc<Shared>) -> Result<Boxed<(PeerId, StreamMuxerBox)>, Error> {
     let noise =
         noise::Config::new(identity.keypair()).map_err(|error| Error::Setup(format!("set noise up: {error}")))?;
-    let sockets = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true)).map(|stream, _| {
+    let counted = shared.clone();
+    let sockets = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true)).map(move |stream, _| {
         if let Err(error) = tune(&SockRef::from(&stream.0)) {
             debug!(%error, "options of a TCP socket not set");
         }
-        stream
+        let is_crowd = counted.has_more_connections(CONNECTIONS_FEW);
+        BufReader::with_capacity(if is_crowd { 0 } else { READ_BUFFER }, stream)
     });
     let streams = sockets.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(move |peer, endpoint| {
         let remote = addresses::tcp_socket(endpoint.get_remote_address());

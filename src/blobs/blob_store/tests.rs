@@ -61,10 +61,11 @@ async fn a_write_that_is_cancelled_adds_nothing_and_the_file_goes_on() {
     let (directory, bytes) = (tempfile::tempdir().unwrap(), pattern(6_000_000));
     let blobs = BlobStore::open(directory.path(), u64::MAX, LONG).unwrap();
     let mut draft = blobs.draft().await.unwrap();
-    while let Some(piece) = bytes[usize::try_from(draft.size()).unwrap()..].chunks(300_000).next() {
+    for length in [300_000, 300_000, 1_000].into_iter().cycle() {
+        let Some(piece) = bytes[usize::try_from(draft.size()).unwrap()..].chunks(length).next() else { break };
         tokio::select! {
             biased;
-            written = draft.write(piece) => written.unwrap(),
+            written = draft.write_part(piece.to_vec().into()) => written.unwrap(),
             () = std::future::ready(()) => {}
         }
         tokio::task::yield_now().await;

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
+use bytes::{Bytes, BytesMut};
 use ciro_base::clock;
 use ciro_base::hash::Hasher;
 use ciro_base::tasks::Tasks;
@@ -24,7 +25,7 @@ pub struct BlobWriter {
     draft: Draft,
     size: u64,
     /// The bytes that are not yet on their way to the file.
-    batch: Vec<u8>,
+    batch: BytesMut,
     state: State,
 }
 
@@ -74,7 +75,7 @@ impl BlobStore {
         draft.count(0)?;
         let (whole, block) = (Hasher::default(), blake3::Hasher::new());
         let written = Written { file: file.into_std().await, size: 0, whole, block, blocks: Vec::new() };
-        Ok(BlobWriter { draft, size: 0, batch: Vec::new(), state: State::Idle(Box::new(written)) })
+        Ok(BlobWriter { draft, size: 0, batch: BytesMut::new(), state: State::Idle(Box::new(written)) })
     }
 }
 
@@ -94,6 +95,24 @@ impl BlobWriter {
         self.draft.count(size)?;
         self.batch.extend_from_slice(bytes);
         self.size = size;
+        Ok(())
+    }
+
+    /// As [`Self::write`]. A whole block that has no other owner is not copied.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::write`].
+    pub async fn write_part(&mut self, part: Bytes) -> Result<(), Error> {
+        if (part.len() as u64) < BLOCK {
+            return self.write(&part).await;
+        }
+        if !self.batch.is_empty() {
+            self.hand_over().await?;
+        }
+        let size = self.size.saturating_add(part.len() as u64);
+        self.draft.count(size)?;
+        (self.batch, self.size) = (part.into(), size);
         Ok(())
     }
 

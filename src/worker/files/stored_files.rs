@@ -214,9 +214,7 @@ impl StoredFiles {
                 let mut parts = fetch::file(mesh, node, file.sha256, offset..file.size);
                 let missed = loop {
                     match parts.next().await.transpose() {
-                        Ok(Some(part)) => {
-                            (offset, progressed) = (offset + target.write(&part).await?, clock::instant())
-                        }
+                        Ok(Some(part)) => (offset, progressed) = (offset + target.write(part).await?, clock::instant()),
                         Ok(None) => return Ok(()),
                         Err(missed) => break missed,
                     }
@@ -231,11 +229,12 @@ impl StoredFiles {
 }
 
 impl Target<'_> {
-    async fn write(&mut self, part: &[u8]) -> Result<u64, Failure> {
+    async fn write(&mut self, part: Bytes) -> Result<u64, Failure> {
+        let length = part.len() as u64;
         match self {
-            Self::Disk(draft) => draft.write(part).await.map_err(trouble)?,
-            Self::Memory(bytes) => bytes.extend_from_slice(part),
+            Self::Disk(draft) => draft.write_part(part).await.map_err(trouble)?,
+            Self::Memory(bytes) => bytes.extend_from_slice(&part),
         }
-        Ok(part.len() as u64)
+        Ok(length)
     }
 }
