@@ -411,12 +411,14 @@ def test_a_real_tool_parallel_calls_an_exported_function(env):
 @NEEDS_TOOLS
 def test_a_real_tool_runs_in_bash_what_it_would_run_in_bash_here(env):
     recipe = "all:\n\t@echo f{1..2}\n"
-    plant("here", {"plain.mk": recipe, "bash.mk": f"SHELL := /bin/bash\n{recipe}"})
+    plant("here", {"plain.mk": f"SHELLCHECK = bash\n{recipe}", "bash.mk": f"SHELL := /bin/bash\n{recipe}"})
     env |= {"PARALLEL_SHELL": guarded_shell()}
     makes = "make -f bash.mk SHELL=ciro-sh; make -f plain.mk SHELL=ciro-sh"
     script = "parallel 'false &>/dev/null || echo {}' ::: failed; " + makes
     plain = run(env, "sh", "-c", "echo f{1..2}").stdout
     assert run(env, "sh", "-c", f"cd here; {script}").stdout == f"failed\nf1 f2\n{plain}"
+    Path("here/Makefile").write_text("SHELL = /usr/bin/env bash -o pipefail # strict\nall:\n\tfalse | cat\n")
+    assert "Error 1" in run(env, "make", "-C", "here", "SHELL=ciro-sh").stderr
 
 
 def snakemake(env, rule, tree):

@@ -35,24 +35,28 @@ impl Make {
     /// Whether the text is a recipe of several lines. It may also be the argument of a `ciro-sh` that a recipe runs.
     pub fn uses_one_shell(&self, text: &str) -> bool {
         let tokens = words::tokens(text.as_bytes());
-        let has_prefix = |pair: &[Token]| match pair {
-            [Token::Operator("\n"), Token::Word(word)] => {
-                b"@-+".iter().any(|it| word.first().is_some_and(|first| is_unquoted(first, *it)))
-            }
-            _ => false,
-        };
-        text.contains('\n') && (tokens.windows(2).any(has_prefix) || self.has_line(|it| it.starts_with(".ONESHELL")))
+        let is_prefix = |first| b"@-+".iter().any(|it| is_unquoted(first, *it));
+        let mut starts = tokens.windows(2).filter(|pair| matches!(pair[0], Token::Operator("\n")));
+        let has_prefix = starts.any(|pair| matches!(&pair[1], Token::Word(it) if it.first().is_some_and(is_prefix)));
+        let has_target = || self.makefiles().lines().any(|line| line.starts_with(".ONESHELL"));
+        text.contains('\n') && (has_prefix || has_target())
     }
 
-    pub fn uses_bash(&self) -> bool {
-        self.has_line(|line| line.trim_start_matches("export ").starts_with("SHELL") && line.contains("bash"))
+    /// The flags after `bash` in the Makefile's `SHELL`, which the command line has replaced.
+    pub fn bash_flags(&self) -> Option<String> {
+        let is_shell = |name: &str| name.trim_start_matches("export ").trim_end_matches([' ', '\t', ':']) == "SHELL";
+        let flags =
+            |rest: &str| rest.chars().take_while(|it| it.is_ascii_alphabetic() || " -+".contains(*it)).collect();
+        let text = self.makefiles();
+        let mut shells = text.lines().filter_map(|line| line.split_once('=')).filter(|(name, _)| is_shell(name));
+        shells.find_map(|(_, shell)| shell.rsplit_once("bash")).map(|(_, rest)| flags(rest))
     }
 
-    fn has_line(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
+    fn makefiles(&self) -> String {
         let usual = ["GNUmakefile", "makefile", "Makefile"].map(PathBuf::from);
         let is_small = |file: &&PathBuf| file.metadata().is_ok_and(|it| it.is_file() && it.len() < 16 << 20);
-        let mut makefiles = usual.iter().chain(&self.arguments).filter(is_small);
-        makefiles.any(|file| String::from_utf8_lossy(&report::read(file)).lines().any(&is_wanted))
+        let texts = usual.iter().chain(&self.arguments).filter(is_small).map(|file| report::read(file));
+        String::from_utf8_lossy(&Vec::from_iter(texts).join(&b'\n')).into_owned()
     }
 
     /// The variables that its Makefile exports, or that its command line sets.

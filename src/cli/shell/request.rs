@@ -126,9 +126,10 @@ fn command(line: &Line, text: &str, reading: &Reading, around: &Surroundings<'_>
     let exports: String = exported.map(|name| format!("export {name}; ")).collect();
     let text = format!("{exports}{text}");
     let mut words = Vec::from_iter(line.shell.iter().chain([&text]).chain(&line.arguments).map(|word| quoted(word)));
-    if around.make.as_ref().map_or(around.exported.contains_key("PARALLEL_SEQ"), make::Make::uses_bash) {
+    let of_parallel = around.exported.get("PARALLEL_SEQ").map(|_| String::new());
+    if let Some(flags) = around.make.as_ref().map_or(of_parallel, make::Make::bash_flags) {
         // The tool itself would run the line in bash. An image without it keeps its shell.
-        words[0] = format!("\"$(command -v bash || echo {})\"", words[0]);
+        words[0] = format!("\"$(command -v bash || echo {})\"{flags}", words[0]);
     }
     let command = words.join(" ");
     match around.input {
