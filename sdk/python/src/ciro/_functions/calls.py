@@ -275,8 +275,7 @@ class AsyncCalls(Generic[R]):
             await self._awaited_repeat.cancel()
 
     async def _only_group(self) -> Group:
-        (group,) = [group async for group in self._groups(ordered=True)]
-        return group
+        return [group async for group in self._groups(ordered=True)].pop()
 
     async def _groups(self, ordered: bool, writes: bool = True) -> AsyncGenerator[Group, None]:
         """A large result is downloaded only when its turn has come."""
@@ -399,8 +398,7 @@ class AsyncCall(Generic[R]):
         """Raises the function's exception, or JobFailed. After TimeoutError the call continues."""
 
         async def value() -> R:
-            (only,) = [value async for value in self._calls.results()]
-            return only
+            return [value async for value in self._calls.results()].pop()
 
         with waiting(self._calls._notice):
             reading = asyncio.create_task(value())

@@ -10,11 +10,9 @@ from . import bundle, gpus, installed
 
 
 def for_calls(captured: Captured, options: FunctionOptions, used: Collection[str], machine: str) -> bundle.Packages:
-    """Blocks.
+    """Blocks. If the options name no packages, it takes those of `used`, with their imported optional dependencies.
 
-    The installed packages of the modules in `used` are taken if the options name none, with the optional dependencies
-    that this process has imported: a library may import those late. The packages that values need are added to the
-    named ones, such as pyarrow for a DataFrame.
+    A library may import those late. Packages that values need are added to named ones, such as pyarrow for a DataFrame.
     """
     wanted, needs_gpu = packages_of(options), gpus.needs_gpu(options)
     if not wanted and not options.keys() & {"image", "packages"}:

@@ -83,10 +83,9 @@ def providers(modules: Iterable[str]) -> dict[str, str]:
     return {top: name for top, name in names.items() if name in known and not known[name].is_direct}
 
 
-def imported_extras(names: Iterable[str]) -> set[str]:
+def imported_extras(names: set[str]) -> set[str]:
     """The optional dependencies of these distributions that this process has imported."""
-    known = everything()
-    optional = set[str]().union(*(_extras_of(known[name].distribution) for name in names))
+    optional = set[str]().union(*(_extras_of(it.distribution) for name, it in everything().items() if name in names))
     return optional and optional & set(providers(list(sys.modules)).values())
 
 
