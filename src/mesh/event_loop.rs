@@ -286,7 +286,7 @@ impl EventLoop {
     fn on_open(&mut self, open: Open) {
         let peer = open.peer;
         if self.shared.is_connected(peer) {
-            self.swarm.behaviour_mut().streams.open(open);
+            self.open_stream(open);
             return;
         }
         let under_way = self.address_book.is_dialling(peer) && self.address_book.failures(peer) == 0;
@@ -360,8 +360,13 @@ impl EventLoop {
 
     pub(super) fn open_waiting(&mut self, peer: PeerId) {
         for open in self.waiting.remove(&peer).unwrap_or_default() {
-            self.swarm.behaviour_mut().streams.open(open);
+            self.open_stream(open);
         }
+    }
+
+    fn open_stream(&mut self, open: Open) {
+        let connection = self.shared.update(open.peer, |record| Some(record.link_to_use()?.id)).flatten();
+        self.swarm.behaviour_mut().streams.open(open, connection);
     }
 
     fn on_keep(&mut self, addresses: Vec<(PeerId, Multiaddr)>) {

@@ -17,9 +17,9 @@ use ciro_base::tasks::Tasks;
 use ciro_domain::PeerId;
 use tokio::sync::mpsc;
 
-use super::addresses::transport;
+use super::addresses::{tcp_socket, transport};
 use super::event_loop::Command;
-use super::shared::{Record, Shared};
+use super::shared::{Link, Record, Shared};
 use super::tcp_counts::{self, Counts};
 
 /// TCP needs four round trips more than QUIC, so it wins up to a round trip of about 10 ms.
@@ -42,10 +42,11 @@ const LOSSY_ONE_IN: u64 = 300;
 /// The transport that this node wants for a peer.
 #[derive(Default)]
 pub(super) struct Preference {
-    /// The other end of the last TCP connection.
-    pub tcp_remote: Option<SocketAddr>,
-    has_left_quic: bool,
+    /// There was a connection over TCP, or a try to get one. So if QUIC follows, the peer has a reason.
+    has_tried_tcp: bool,
     times_left_tcp: u8,
+    /// The next dial must not wait, or the peer's comes first and brings TCP again.
+    pub dials_at_once: bool,
 }
 
 impl Record {
@@ -56,27 +57,48 @@ impl Record {
 
     /// Whether to dial again, now that the peer has named its addresses. The first dial may have had none for TCP.
     pub fn leaves_quic(&mut self) -> bool {
-        let is_new_quic =
-            matches!(&self.links[..], [it] if it.transport == "quic" && it.established.elapsed() < NEW_FOR);
-        let leaves = is_new_quic && self.head_start().is_some() && !self.preference.has_left_quic;
-        self.preference.has_left_quic |= leaves;
+        let is_new = |link: &Link| link.transport == "quic" && link.established.elapsed() < NEW_FOR;
+        let is_new_quic = !self.links.is_empty() && self.links.iter().all(is_new);
+        let leaves = is_new_quic && self.head_start().is_some() && !self.preference.has_tried_tcp;
+        self.preference.has_tried_tcp |= leaves;
         leaves
+    }
+
+    /// The connection for new streams: the newest one, but a late dial over QUIC does not replace TCP to a near peer.
+    pub fn link_to_use(&self) -> Option<&Link> {
+        let wants_tcp = self.preference.times_left_tcp == 0 && self.is_near();
+        self.links.iter().rfind(|link| wants_tcp && link.transport == "tcp").or(self.links.last())
     }
 
     /// Whether to close the TCP connections of a link that has turned out to be lossy.
     pub fn leaves_tcp(&mut self) -> bool {
         let leaves = self.has_address("quic") && self.preference.times_left_tcp < TRIES_MAX;
         self.preference.times_left_tcp += u8::from(leaves);
+        self.preference.dials_at_once = leaves && !self.has_link("quic");
         leaves
     }
 
-    /// The other end of the TCP connection to watch. A far peer has TCP only because it was named so.
-    fn watched(&mut self) -> Option<SocketAddr> {
-        let has = |wanted| self.links.iter().any(|link| link.transport == wanted);
-        if has("quic") {
+    /// Call it for each new connection. True if a lossy link has got TCP beside QUIC, because both sides have dialled.
+    pub fn note_link(&mut self) -> bool {
+        self.preference.has_tried_tcp |= self.has_link("tcp");
+        if self.has_link("quic") {
             self.preference.times_left_tcp = self.preference.times_left_tcp.min(1);
         }
-        self.preference.tcp_remote.filter(|_| has("tcp") && self.pings.round_trip() < HEAD_START)
+        self.preference.times_left_tcp > 0 && self.has_link("quic") && self.has_link("tcp")
+    }
+
+    /// The other end of the TCP connection to watch. A far peer has TCP only because it was named so. If this node has
+    /// dialled a host name, only the peer watches.
+    fn watched(&self) -> Option<SocketAddr> {
+        self.links.iter().find_map(|link| tcp_socket(&link.remote)).filter(|_| self.is_near())
+    }
+
+    fn is_near(&self) -> bool {
+        self.pings.round_trip() < HEAD_START
+    }
+
+    fn has_link(&self, wanted: &str) -> bool {
+        self.links.iter().any(|link| link.transport == wanted)
     }
 
     fn has_address(&self, wanted: &str) -> bool {
@@ -92,7 +114,7 @@ pub(super) async fn watch_losses(shared: Arc<Shared>, commands: mpsc::Sender<Com
         let members = shared.members();
         all.retain(|member, _| members.contains(member));
         for &member in members.iter().filter(|member| shared.is_connected(**member)) {
-            let Some(remote) = shared.update(member, Record::watched).flatten() else { continue };
+            let Some(remote) = shared.update(member, |record| record.watched()).flatten() else { continue };
             let Ok(Ok(counts)) = tasks.spawn_blocking(move || tcp_counts::to(remote)).await else { continue };
             if all.entry(member).or_default().is_lossy(counts) {
                 // If the queue is full, the next verdict repeats the command.
@@ -133,7 +155,6 @@ mod tests {
     use libp2p::swarm::ConnectionId;
 
     use super::*;
-    use crate::shared::Link;
 
     /// The number of the first sample after which the link counts as lossy. Each has its sent and its lost segments.
     fn lossy_after(samples: &[&[(u64, u64)]]) -> Option<usize> {
@@ -176,6 +197,25 @@ mod tests {
         let mut record = connected("quic", Duration::ZERO);
         record.links[0].established += Duration::from_secs(600);
         assert_eq!([record.leaves_quic(), record.leaves_quic()], [true, false]);
+        record.preference = Preference::default();
+        let after_tcp = ["tcp", "quic"].map(|transport| {
+            record.links[0].transport = transport;
+            record.note_link();
+            record.leaves_quic()
+        });
+        assert_eq!(after_tcp, [false, false], "the peer may have left TCP for its losses");
+    }
+
+    #[test]
+    fn of_two_connections_only_a_near_peer_without_losses_keeps_tcp() {
+        let with_both = |round_trip, is_lossy: bool| {
+            let mut record = connected("tcp", Duration::ZERO);
+            record.links.extend(connected("quic", Duration::ZERO).links);
+            record.pings.record(Duration::from_millis(round_trip));
+            record.preference.times_left_tcp = is_lossy.into();
+            record.link_to_use().unwrap().transport
+        };
+        assert_eq!([with_both(1, false), with_both(150, false), with_both(1, true)], ["tcp", "quic", "quic"]);
     }
 
     #[test]
@@ -184,7 +224,9 @@ mod tests {
         assert_eq!(record.head_start(), Some(HEAD_START));
         assert_eq!([(); 5].map(|()| record.leaves_tcp()), [true, true, true, false, false]);
         record.links[0].transport = "quic";
-        assert_eq!((record.watched(), record.head_start()), (None, None));
+        assert_eq!((record.note_link(), record.head_start()), (false, None));
         assert!(record.leaves_tcp(), "QUIC works, so a later TCP connection is left again");
+        record.links.extend(connected("tcp", Duration::ZERO).links);
+        assert!(record.note_link(), "TCP beside QUIC is closed at once");
     }
 }

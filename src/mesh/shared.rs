@@ -171,6 +171,11 @@ impl Shared {
         self.is_member(peer) || (self.role == Role::Worker && self.is_persistent(peer))
     }
 
+    /// Whether this node and `peer` are members, or are named as such. A new cluster connects before it has members.
+    pub fn is_fellow_node(&self, peer: PeerId) -> bool {
+        self.role == Role::Coordinator && (self.is_member(peer) || self.is_persistent(peer))
+    }
+
     /// Whether `peer` may send requests on `lane`.
     pub fn serves(&self, peer: PeerId, lane: Lane) -> bool {
         // A worker checks by itself which peers are its coordinators.
@@ -371,7 +376,7 @@ impl Record {
     }
 
     fn view(&self, id: PeerId, member: bool) -> PeerView {
-        let link = self.links.last();
+        let link = self.link_to_use();
         PeerView {
             id,
             addresses: self.addresses.iter().map(ToString::to_string).collect(),

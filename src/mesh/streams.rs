@@ -16,12 +16,11 @@ use ciro_domain::PeerId;
 use libp2p::core::transport::PortUse;
 use libp2p::core::upgrade::{InboundUpgrade, OutboundUpgrade, UpgradeInfo};
 use libp2p::core::{Endpoint, Multiaddr};
-use libp2p::swarm::behaviour::ConnectionEstablished;
 use libp2p::swarm::handler::{ConnectionEvent, DialUpgradeError, FullyNegotiatedInbound, FullyNegotiatedOutbound};
 use libp2p::swarm::{
-    ConnectionClosed, ConnectionDenied, ConnectionHandler, ConnectionHandlerEvent, ConnectionId, FromSwarm,
-    NetworkBehaviour, NotifyHandler, Stream, StreamProtocol, StreamUpgradeError, SubstreamProtocol, THandler,
-    THandlerInEvent, THandlerOutEvent, ToSwarm,
+    ConnectionDenied, ConnectionHandler, ConnectionHandlerEvent, ConnectionId, FromSwarm, NetworkBehaviour,
+    NotifyHandler, Stream, StreamProtocol, StreamUpgradeError, SubstreamProtocol, THandler, THandlerInEvent,
+    THandlerOutEvent, ToSwarm,
 };
 use tokio::sync::{mpsc, oneshot};
 use tracing::debug;
@@ -71,7 +70,6 @@ pub(super) struct Behaviour {
     names: HashMap<Purpose, StreamProtocol>,
     served: Protocols,
     accepted: mpsc::Sender<Inbound>,
-    connections: HashMap<PeerId, Vec<ConnectionId>>,
     events: VecDeque<ToSwarm<Infallible, Ask>>,
 }
 
@@ -84,20 +82,18 @@ pub(super) struct Ask {
 
 impl Behaviour {
     pub fn new(names: HashMap<Purpose, StreamProtocol>, served: Protocols, accepted: mpsc::Sender<Inbound>) -> Self {
-        Self { names, served, accepted, connections: HashMap::new(), events: VecDeque::new() }
+        Self { names, served, accepted, events: VecDeque::new() }
     }
 
-    /// Opens a stream on the newest connection to the peer. If that connection ends first, the reply channel closes
-    /// without an answer.
-    pub fn open(&mut self, open: Open) {
-        let newest = self.connections.get(&open.peer).and_then(|connections| connections.last());
-        let (Some(connection), Some(protocol)) = (newest, self.names.get(&open.purpose)) else {
+    /// If the connection ends first, the reply channel closes without an answer.
+    pub fn open(&mut self, open: Open, connection: Option<ConnectionId>) {
+        let (Some(connection), Some(protocol)) = (connection, self.names.get(&open.purpose)) else {
             let _ = open.reply.send(Err(OpenError::NotConnected));
             return;
         };
         self.events.push_back(ToSwarm::NotifyHandler {
             peer_id: to_libp2p(open.peer),
-            handler: NotifyHandler::One(*connection),
+            handler: NotifyHandler::One(connection),
             event: Ask { protocol: protocol.clone(), reply: open.reply },
         });
     }
@@ -137,24 +133,7 @@ impl NetworkBehaviour for Behaviour {
         self.handler(&peer)
     }
 
-    fn on_swarm_event(&mut self, event: FromSwarm) {
-        match event {
-            FromSwarm::ConnectionEstablished(ConnectionEstablished { peer_id, connection_id, .. }) => {
-                if let Some(peer) = from_libp2p(&peer_id) {
-                    self.connections.entry(peer).or_default().push(connection_id);
-                }
-            }
-            FromSwarm::ConnectionClosed(ConnectionClosed { peer_id, connection_id, .. }) => {
-                let Some(peer) = from_libp2p(&peer_id) else { return };
-                let Some(connections) = self.connections.get_mut(&peer) else { return };
-                connections.retain(|id| *id != connection_id);
-                if connections.is_empty() {
-                    self.connections.remove(&peer);
-                }
-            }
-            _ => {}
-        }
-    }
+    fn on_swarm_event(&mut self, _: FromSwarm) {}
 
     fn on_connection_handler_event(&mut self, _: libp2p::PeerId, _: ConnectionId, event: THandlerOutEvent<Self>) {
         match event {}

@@ -19,7 +19,7 @@ use super::head_start::HeadStart;
 use super::identity::from_libp2p;
 use super::name_lookup::NameLookup;
 use super::shared::{CONNECTIONS_FEW, Shared};
-use super::{Error, Identity, Options, Role, addresses};
+use super::{Error, Identity, Options, Role};
 
 /// Connections have no idle timeout: they stay until one side closes them or they break.
 const IDLE: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -115,11 +115,8 @@ fn tcp(identity: &Identity, window: u32, shared: Arc<Shared>) -> Result<Boxed<(P
         let is_crowd = counted.has_more_connections(CONNECTIONS_FEW);
         BufReader::with_capacity(if is_crowd { 0 } else { READ_BUFFER }, stream)
     });
-    let streams = sockets.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(move |peer, endpoint| {
-        let remote = addresses::tcp_socket(endpoint.get_remote_address());
-        let member = from_libp2p(peer).filter(|peer| shared.is_member(*peer));
-        let is_member = member.is_some();
-        member.and_then(|member| shared.update(member, |record| record.preference.tcp_remote = remote));
+    let streams = sockets.upgrade(Version::V1Lazy).authenticate(noise).multiplex_ext(move |peer, _| {
+        let is_member = from_libp2p(peer).is_some_and(|peer| shared.is_member(peer));
         multiplexing(if is_member || !shared.has_more_connections(CONNECTIONS_FEW) { WINDOW_LARGE } else { window })
     });
     Ok(streams.boxed())

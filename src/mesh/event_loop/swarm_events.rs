@@ -89,6 +89,9 @@ impl EventLoop {
         self.address_book.connected(peer, transport, now);
         self.dials.remove(&peer);
         self.rank_peer(peer);
+        if self.shared.update(peer, Record::note_link) == Some(true) {
+            self.close_tcp(peer);
+        }
         self.open_waiting(peer);
     }
 
@@ -105,6 +108,9 @@ impl EventLoop {
         });
         if gone == Some(true) {
             self.address_book.disconnected(peer, clock::instant(), rand::random());
+            if self.shared.update(peer, |record| std::mem::take(&mut record.preference.dials_at_once)) == Some(true) {
+                self.dial(peer);
+            }
         }
     }
 
@@ -201,17 +207,22 @@ impl EventLoop {
     }
 
     fn leave_quic_if_near(&mut self, peer: PeerId) {
-        let are_members = self.is_member(peer) && self.is_member(self.shared.me);
-        if are_members && self.shared.update(peer, Record::leaves_quic) == Some(true) {
+        if self.shared.is_fellow_node(peer) && self.shared.update(peer, Record::leaves_quic) == Some(true) {
             debug!(%peer, "new connection over QUIC closed, to use TCP");
             let _ = self.swarm.disconnect_peer_id(to_libp2p(peer));
         }
     }
 
     pub(super) fn leave_tcp(&mut self, peer: PeerId) {
-        let links = self.shared.update(peer, |record| record.leaves_tcp().then(|| record.links.clone())).flatten();
-        for link in links.into_iter().flatten().filter(|link| link.transport == "tcp") {
+        if self.shared.update(peer, Record::leaves_tcp) == Some(true) {
             info!(%peer, "the link to this member loses packets: its connection over TCP is closed, to use QUIC");
+            self.close_tcp(peer);
+        }
+    }
+
+    fn close_tcp(&mut self, peer: PeerId) {
+        let links = self.shared.update(peer, |record| record.links.clone()).unwrap_or_default();
+        for link in links.iter().filter(|link| link.transport == "tcp") {
             self.swarm.close_connection(link.id);
         }
     }
