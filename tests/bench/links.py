@@ -10,6 +10,7 @@ import json
 import os
 import resource
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -128,6 +129,8 @@ def there_and_back(network: Network) -> Figures:
     def unit() -> float:
         return spent(network.cpu_seconds, lambda: subprocess.check_output(["openssl", "dgst", "-sha256", file]))
 
+    # On a virtual machine the first use of a page of memory can cost more than its bytes.
+    subprocess.run([sys.executable, "-c", "b'x' * (6 << 30)"], check=True)
     before, seconds, after = unit(), spent(network.cpu_seconds, run), unit()
     return {"s of CPU time for 512 MiB there and back": seconds, "in units": seconds * 2 / (before + after)}
 

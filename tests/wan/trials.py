@@ -212,6 +212,76 @@ def outputs():
                  f'{rate:.2f} MB/s{share}; a job meanwhile: {other_job:.1f} s')
 
 
+def put(world, node, content):
+    """Whether the upload was acknowledged."""
+    with contextlib.suppress(OSError), contextlib.closing(world.connect(node, 120)) as connection:
+        connection.request('PUT', f'/files/{hashlib.sha256(content).hexdigest()}', content)
+        return connection.getresponse().status in (200, 201)
+
+
+def transports(world, node):
+    peers = world.get(node, '/network/peers')['peers']
+    return {peer['transport'] for peer in peers if 'coordinator' in peer['roles'] and peer['connected']}
+
+
+def copies_over(world, round_trip, loss):
+    for a, b in itertools.combinations(range(4), 2):
+        world.path(a, b, round_trip, loss_percent=loss)
+    for n in range(4):
+        world.ip(world.space(n), 'route change 198.18.0.0/15 dev wan congctl cubic')
+        world.table.up_kbit[n] = 100_000
+    start_nodes(world)
+    start_worker(world, 3, NODES)
+    leader, term, end = world.leader(NODES), world.get(0, '/status')['term'], time.monotonic() + SECONDS / 2
+
+    def move_files():
+        while time.monotonic() < end:
+            assert put(world, leader, os.urandom(3_000_000))
+            output = world.submit(leader, 'script', b'head -c 3000000 /dev/urandom')[1]['id']
+            assert world.wait(leader, output, 120)['state'] == 'completed'
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        moving, writes = pool.submit(move_files), []
+        while not moving.done():
+            writes.append(timed(lambda: world.submit(leader, 'unknown')) * 1000)
+            time.sleep(0.1)
+        moving.result()
+    cuts, over = statistics.quantiles(writes, n=100), transports(world, leader)
+    show(f'a write while files move at {round_trip} ms with {loss} % loss, over {" and ".join(sorted(over))}',
+         f'{cuts[49]:.0f} ms, and {cuts[98]:.0f} ms at the 99th percentile')
+    assert all(world.get(n, '/status')['term'] == term for n in NODES), 'there was an election'
+    assert not any('worker is offline' in world.log(f'node-{n}') for n in NODES)
+    return over
+
+
+def copies():
+    for round_trip, loss, wanted in [(1, 0, {'tcp'}), (1, 1, {'quic'}), (150, 1, None)]:
+        with World(4) as world:
+            over = copies_over(world, round_trip, loss)
+            assert wanted in (None, over)
+
+
+def dead_sender():
+    with World(3) as world, concurrent.futures.ThreadPoolExecutor(24) as pool:
+        processes = start_nodes(world)
+        dead, alive = [n for n in NODES if n != world.leader(NODES)]
+        world.table.up_kbit[dead] = 10_000
+        files = [os.urandom(2_500_000) for _ in range(20)]
+        first = [pool.submit(put, world, dead, it) for it in files]
+        time.sleep(6)
+        world.table.cut[dead] = 1
+
+        def seconds_for(uploads):
+            begun = time.monotonic()
+            assert all(pool.map(lambda content: put(world, alive, content), uploads))
+            return f'{time.monotonic() - begun:.1f} s'
+
+        show('a new upload after a node with 20 uploads is cut off', seconds_for([os.urandom(2_500_000)]))
+        processes[dead].kill()
+        assert not all(it.exception() is None and it.result() for it in first), 'the uploads had ended before'
+        show('then the same 20 at another node', seconds_for(files))
+
+
 def ssh(world, id, command, most='', **streams):
     """OpenSSH on the node's host. Its pipe is read for `most` bytes."""
     proxy = f'ProxyCommand={sys.executable} -B {HERE}/proxy_command.py {id} {most}'
@@ -326,7 +396,7 @@ def addresses():
 
 
 if __name__ == '__main__':
-    in_order = [regions, failover, cheapest, throughput, busy, outputs, pipes, breaks, addresses]
+    in_order = [regions, failover, cheapest, throughput, busy, outputs, copies, dead_sender, pipes, breaks, addresses]
     trials = {trial.__name__: trial for trial in in_order}
     if unknown := set(sys.argv[1:]) - set(trials):
         sys.exit(f'unknown trial {unknown.pop()}: expected one of {", ".join(trials)}')
