@@ -22,7 +22,7 @@ use super::gossip::{BODY_MAX, Gossip, Topics};
 use super::identity::to_libp2p;
 use super::inbound::{Acceptor, INBOX_QUEUE, Request, queues};
 use super::listen::bind;
-use super::near;
+use super::losses;
 use super::outbound::Lanes;
 use super::pipe::{self, Incoming, Pipe, Pipes};
 use super::shared::Shared;
@@ -208,7 +208,7 @@ impl Parts {
         };
         tasks.spawn_until_stopped("mesh-accept", acceptor.run(self.accepted));
         if options.role == Role::Coordinator {
-            let watch = near::watch_losses(self.shared.clone(), self.commands.clone(), tasks.clone());
+            let watch = losses::watch(self.shared.clone(), self.commands.clone(), tasks.clone());
             tasks.spawn_until_stopped("mesh-losses", watch);
         }
         tasks.spawn("mesh", self.event_loop.run(self.inputs, tasks.token().clone()));

@@ -26,6 +26,7 @@ mod identity;
 mod inbound;
 mod learn_network;
 mod listen;
+mod losses;
 mod name_lookup;
 mod near;
 mod outbound;

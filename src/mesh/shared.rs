@@ -19,7 +19,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::address_book::with_peer;
 use super::counters::{LaneCounters, TopicCounters, read};
 use super::distance::{Pings, network_time};
-use super::near::Preference;
 use super::token_bucket::Bucket;
 use super::{Lane, PeerView, Role, Stats, Topic, addresses};
 
@@ -84,6 +83,16 @@ pub(super) struct Record {
     offences: u64,
     recent: u32,
     window: Option<Instant>,
+}
+
+/// The transport that this node wants for a peer, by the rules of [`super::near`].
+#[derive(Default)]
+pub(super) struct Preference {
+    /// There was a connection over TCP, or a try to get one. So if QUIC follows, the peer has a reason.
+    pub has_tried_tcp: bool,
+    pub times_left_tcp: u8,
+    /// The next dial must not wait, or the peer's comes first and brings TCP again.
+    pub dials_at_once: bool,
 }
 
 /// One connection.
