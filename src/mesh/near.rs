@@ -32,7 +32,7 @@ impl Record {
     /// Whether to dial again, now that the peer has named its addresses. The first dial may have had none for TCP.
     pub fn leaves_quic(&mut self) -> bool {
         let is_new = |link: &Link| link.transport == "quic" && link.established.elapsed() < NEW_FOR;
-        let is_new_quic = !self.links.is_empty() && self.links.iter().all(is_new);
+        let is_new_quic = self.links.iter().any(|link| !link.inbound) && self.links.iter().all(is_new);
         let leaves = is_new_quic && self.head_start().is_some() && !self.preference.has_tried_tcp;
         self.preference.has_tried_tcp |= leaves;
         leaves
@@ -102,7 +102,9 @@ mod tests {
     fn only_a_new_connection_leaves_quic_and_only_once() {
         assert!(!connected("quic", NEW_FOR).leaves_quic() && !connected("tcp", Duration::ZERO).leaves_quic());
         let mut record = connected("quic", Duration::ZERO);
-        record.links[0].established += Duration::from_secs(600);
+        (record.links[0].established, record.links[0].inbound) = (clock::instant() + Duration::from_secs(600), true);
+        assert!(!record.leaves_quic(), "the side that has dialled decides");
+        record.links[0].inbound = false;
         assert_eq!([record.leaves_quic(), record.leaves_quic()], [true, false]);
         record.preference = Preference::default();
         let after_tcp = ["tcp", "quic"].map(|transport| {
