@@ -196,7 +196,7 @@ def run(name, make_pool, said):
         before()
     with make_pool(options) as pool:
         futures = [pool.submit(function, number) for number in range(calls)]
-    outcomes = [described(function, future.exception() or future.result()) for future in futures]
+        outcomes = [described(function, future.exception() or future.result()) for future in futures]
     is_random = function in (function_of_the_global_generator, own_generator)
     warnings, said[:] = said[:], []
     return {"outcomes": len(set(outcomes)) if is_random else outcomes, "files": files(), "warnings": warnings}
