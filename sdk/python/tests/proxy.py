@@ -16,10 +16,13 @@ class Proxy:
         self.sockets = [self.listener]
 
     def __enter__(self):
-        threading.Thread(target=self.accept, daemon=True).start()
+        self.accepting = threading.Thread(target=self.accept, daemon=True)
+        self.accepting.start()
         return self
 
     def __exit__(self, *_):
+        shut(self.listener)
+        self.accepting.join()
         for one in self.sockets:
             shut(one)
             one.close()
@@ -31,9 +34,8 @@ class Proxy:
     def accept(self):
         with contextlib.suppress(OSError):
             while True:
-                client = self.listener.accept()[0]
-                node = socket.create_connection(self.node)
-                self.sockets += [client, node]
+                self.sockets.append(client := self.listener.accept()[0])
+                self.sockets.append(node := socket.create_connection(self.node))
                 for ends in [(client, node, self.up), (node, client, self.down)]:
                     threading.Thread(target=copy, args=ends, daemon=True).start()
 
