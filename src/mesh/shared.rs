@@ -239,8 +239,7 @@ impl Shared {
         self.lock().values().flat_map(|record| &record.links).nth(count).is_some()
     }
 
-    /// Whether a peer has had `wait` and the network's time to name its topics: it speaks gossipsub, and is a
-    /// coordinator or a registered worker.
+    /// Whether a coordinator or a registered worker with gossipsub has had `wait` and the network's time to subscribe.
     pub fn should_have_subscribed(&self, peer: PeerId, now: Instant, wait: Duration) -> bool {
         let (is_coordinator, wait) = (self.is_coordinator(peer), wait + self.network_time(peer, 0));
         self.lock().get(&peer).is_some_and(|record| {
