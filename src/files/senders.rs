@@ -13,31 +13,38 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 /// Downloads at once for each sender. Each holds up to 4 MiB.
 const AT_ONCE: usize = 8;
 
-/// How long a step may take before a newer sender is asked. A part takes less on the slowest link.
+/// How long a step may take before a newer sender is asked. The time doubles with each change, so that two senders on
+/// a slow link do not replace each other forever.
 const STALL: Duration = Duration::from_secs(2);
 
 /// The member that has asked for a file last. A repair has none.
-pub(super) struct Sender(watch::Receiver<Option<NodeId>>);
+pub(super) struct Sender {
+    last: watch::Receiver<Option<NodeId>>,
+    stall: Duration,
+}
 
 impl Sender {
     pub fn new(last: watch::Receiver<Option<NodeId>>) -> Self {
-        Self(last)
+        Self { last, stall: STALL }
     }
 
     pub fn now(&mut self) -> Option<NodeId> {
-        *self.0.borrow_and_update()
+        *self.last.borrow_and_update()
     }
 
     /// `None` if the step stalls, and another member has asked since [`Self::now`].
     pub async fn unless_replaced<T>(&mut self, step: impl Future<Output = T>) -> Option<T> {
         let replaced = async {
-            tokio::time::sleep(STALL).await;
-            self.0.changed().await
+            tokio::time::sleep(self.stall).await;
+            self.last.changed().await
         };
         tokio::select! {
             biased;
             done = step => Some(done),
-            Ok(()) = replaced => None,
+            Ok(()) = replaced => {
+                self.stall *= 2;
+                None
+            }
         }
     }
 }
@@ -98,5 +105,16 @@ mod tests {
         asks.send_replace(ALIVE);
         assert_eq!(sender.unless_replaced(sleep(STALL / 2)).await, Some(()));
         assert_eq!(sender.unless_replaced(sleep(STALL * 9)).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn two_senders_that_ask_in_turns_let_a_slow_step_end() {
+        let (asks, last) = watch::channel(DEAD);
+        let (mut sender, mut steps) = (Sender::new(last), Vec::new());
+        for other in [ALIVE, DEAD, ALIVE] {
+            asks.send_replace(other);
+            steps.push(sender.unless_replaced(sleep(STALL * 3)).await);
+        }
+        assert_eq!(steps, [None, None, Some(())]);
     }
 }
