@@ -38,8 +38,8 @@ pub use transport::PlainHttp;
 use ciro_base::{caller, clock};
 use ciro_consensus as consensus;
 use ciro_domain::access::{AccessError, Caller, Identity, Premises, Right, Shown, TicketRefusal, Token, TokenSecret};
-use ciro_domain::feature_level::ACCESS;
-use ciro_domain::job::Source;
+use ciro_domain::basics::feature_level::ACCESS;
+use ciro_domain::jobs::job::Source;
 use ciro_domain::{State, Timestamp};
 
 use self::need::decide;

@@ -3,11 +3,11 @@
 //! An award is shown with everything that is needed to repeat the comparison. `ciro-coordinator job verify-award` does
 //! that from these fields.
 
-use ciro_domain::auction::{Evidence, ScoredBid};
-use ciro_domain::bid_proof::Proof;
-use ciro_domain::ranking::{RankedBid, Ranking, units};
-use ciro_domain::run::Run;
-use ciro_domain::score::{BidTerms, Weights};
+use ciro_domain::jobs::run::Run;
+use ciro_domain::market::auction::{Evidence, ScoredBid};
+use ciro_domain::market::bid_proof::Proof;
+use ciro_domain::market::ranking::{RankedBid, Ranking, units};
+use ciro_domain::market::score::{BidTerms, Weights};
 use ciro_domain::{Job, Price, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -22,7 +22,7 @@ mod warnings;
 
 pub use self::summary::Summary;
 
-use ciro_domain::chain::U256;
+use ciro_domain::basics::felt::U256;
 
 use super::problem::{Code, Problem};
 use super::route::Route;

@@ -1,6 +1,6 @@
 //! Answers as CSV (RFC 4180), for spreadsheets. Clients and workers choose some of the texts, so none may be a formula.
 
-use ciro_domain::currency::Currency;
+use ciro_domain::money::currency::Currency;
 use serde_json::json;
 use utoipa::ToSchema;
 use warp::http::{HeaderValue, header};

@@ -1,6 +1,6 @@
 //! A currency in answers.
 
-use ciro_domain::currency::Currency;
+use ciro_domain::money::currency::Currency;
 use serde::Serialize;
 use utoipa::ToSchema;
 

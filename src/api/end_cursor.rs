@@ -1,6 +1,6 @@
 //! The cursor of lists that are ordered by the ends of jobs: the time of an end, and the job's id.
 
-use ciro_domain::ends::EndKey;
+use ciro_domain::state::ends::EndKey;
 use ciro_domain::{JobId, Timestamp};
 
 use crate::pagination::after;

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use ciro_domain::JobId;
 use ciro_domain::journal::{Entry, Event};
-use ciro_domain::worker::WorkerState;
+use ciro_domain::workers::worker::WorkerState;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -92,9 +92,21 @@ struct Data<'a> {
 #[derive(Serialize)]
 #[serde(untagged)]
 enum What<'a> {
-    Job { job_id: String, state: &'a str, attempt: u32, cause: ciro_domain::job::Cause, worker_id: Option<String> },
-    Worker { worker_id: String, state: &'a str },
-    Letter { letter: String, state: &'a str },
+    Job {
+        job_id: String,
+        state: &'a str,
+        attempt: u32,
+        cause: ciro_domain::jobs::job::Cause,
+        worker_id: Option<String>,
+    },
+    Worker {
+        worker_id: String,
+        state: &'a str,
+    },
+    Letter {
+        letter: String,
+        state: &'a str,
+    },
 }
 
 /// The events that a stream has.

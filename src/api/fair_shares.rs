@@ -13,7 +13,7 @@ pub mod turns;
 
 use ciro_base::clock;
 use ciro_base::soft_state::Heartbeats;
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
 use ciro_domain::{Job, State};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -9,7 +9,7 @@ mod verify;
 use std::ops::Range;
 
 use ciro_domain::access::Right;
-use ciro_domain::feature_level::Rule;
+use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::files::{File, FileCommand, FileError, FileKey, FileRef, Kind, Owner, Place};
 use ciro_domain::{Digest, Rejection};
 use ciro_files::Error;

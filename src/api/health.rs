@@ -9,7 +9,7 @@ use std::time::Duration;
 use ciro_base::soft_state::UnreachableMembers;
 use ciro_chain as chain;
 use ciro_consensus as consensus;
-use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::basics::plural::{counted, counted_as};
 use ciro_domain::{NodeId, State};
 use serde::Serialize;
 use utoipa::ToSchema;

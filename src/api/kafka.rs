@@ -25,7 +25,7 @@ use alarms::Alarm;
 use ciro_base::clock;
 use ciro_base::telemetry::topic_rates::{self, Rate};
 use ciro_domain::access::Right;
-use ciro_domain::kafka::OutputTopic;
+use ciro_domain::journal::kafka::OutputTopic;
 use ciro_domain::state::LIMITS;
 use summary::Reading;
 

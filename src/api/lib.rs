@@ -95,7 +95,7 @@ use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::gauges::Gauges;
 use ciro_consensus as consensus;
 use ciro_domain::access::AccessCommand;
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::{Applied, Command, NodeId, State, Timestamp};
 use ciro_mesh as mesh;
 use ciro_submission::{Callbacks, SubmissionLimits, decode, json_format};

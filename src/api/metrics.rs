@@ -7,8 +7,8 @@ use ciro_base::telemetry::{gauges, metrics};
 use ciro_base::{clock, telemetry};
 use ciro_consensus::{Member, Role, Status};
 use ciro_domain::access::Right;
-use ciro_domain::archive::FINAL;
-use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::state::archive::FINAL;
+use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{Job, State, Timestamp};
 use warp::reply::Response;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ciro_domain::JobId;
-use ciro_domain::job::Source;
-use ciro_domain::ssh::PIPES_PER_JOB_MAX;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::ssh::PIPES_PER_JOB_MAX;
 use parking_lot::Mutex;
 
 use crate::problem::{Code, Problem};

@@ -84,7 +84,9 @@ impl Param {
             Kind::Text(max) => ((1..=*max).contains(&value.chars().count()), format!("text of 1 to {max} characters")),
             Kind::Name => (is_name(value), NAME_RULE.to_owned()),
             Kind::Time => (json_format::parse_time(value).is_some(), json_format::TIME_RULE.to_owned()),
-            Kind::Month => (value.parse::<ciro_domain::books::Month>().is_ok(), "a month such as 2027-01".to_owned()),
+            Kind::Month => {
+                (value.parse::<ciro_domain::money::books::Month>().is_ok(), "a month such as 2027-01".to_owned())
+            }
             Kind::JobId => (value.parse::<ciro_domain::JobId>().is_ok(), "a UUID".to_owned()),
             Kind::PeerId => (looks_like_peer_id(value), "a peer id (12D3KooW…)".to_owned()),
             Kind::Cursor(lengths) => {

@@ -403,7 +403,7 @@ impl From<FieldError> for Problem {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::sink_backlog::{Backlog, Limit};
+    use ciro_domain::journal::sink_backlog::{Backlog, Limit};
     use ciro_submission::Submission;
 
     use super::*;

@@ -3,7 +3,8 @@
 //! Everything here is replicated, so all nodes give the same answer at the same index. A stage counts as reached when
 //! its transaction has the confirmation that the job requires.
 
-use ciro_domain::chain::{Block, Confirmation, Felt, Settlement, SettlementTerms, Stage, StageTransaction};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Block, Confirmation, Settlement, SettlementTerms, Stage, StageTransaction};
 use ciro_domain::{Job, State};
 use ciro_submission::settlement::{confirmation_name, policy_name};
 use serde::Serialize;

@@ -3,14 +3,14 @@
 //! Invariants
 //!
 //! * The client of a token never takes the last of a pool: the rule is that of the backlog, see
-//!   [`ciro_domain::fair_queueing`]. Callers without a token can not be told apart, and may take all of it.
+//!   [`ciro_domain::market::fair_queueing`]. Callers without a token can not be told apart, and may take all of it.
 //! * Administrators have a part beyond the limit, which nobody else can take.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::fair_queueing::share;
+use ciro_domain::market::fair_queueing::share;
 use parking_lot::Mutex;
 
 use crate::problem::{Code, Problem};

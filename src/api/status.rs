@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_base::clock;
 use ciro_consensus as consensus;
-use ciro_domain::worker::WorkerState;
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{JobState, State};
 use serde::Serialize;
 use utoipa::ToSchema;

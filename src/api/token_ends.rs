@@ -1,7 +1,7 @@
 //! Warnings that tokens expire soon: for the operator in the node's health, and for a token's user in every answer.
 
 use ciro_domain::access::Token;
-use ciro_domain::plural::counted_as;
+use ciro_domain::basics::plural::counted_as;
 use ciro_domain::{State, Timestamp};
 
 use super::json_format::time;

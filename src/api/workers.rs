@@ -8,8 +8,8 @@ mod reputation;
 use ciro_base::clock;
 use ciro_base::soft_state::LastHeartbeat;
 use ciro_domain::access::Right;
-use ciro_domain::worker::{Capabilities, Liveness, Location, Tee, WorkerState};
-use ciro_domain::worker_health::HealthProblem;
+use ciro_domain::workers::worker::{Capabilities, Liveness, Location, Tee, WorkerState};
+use ciro_domain::workers::worker_health::HealthProblem;
 use ciro_domain::{Command, State, Worker, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -245,7 +245,7 @@ impl CapabilitiesBody {
             architecture: has
                 .features()
                 .iter()
-                .find_map(|it| it.strip_prefix(ciro_domain::container::ARCHITECTURE))
+                .find_map(|it| it.strip_prefix(ciro_domain::jobs::container::ARCHITECTURE))
                 .map(str::to_owned),
         }
     }

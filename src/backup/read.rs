@@ -4,8 +4,9 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-use ciro_domain::archive::Segment;
-use ciro_domain::{Digest, State, snapshot};
+use ciro_domain::state::archive::Segment;
+use ciro_domain::state::snapshot;
+use ciro_domain::{Digest, State};
 
 use super::format::{self, Section, Written};
 use super::header::Header;

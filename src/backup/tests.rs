@@ -12,7 +12,7 @@ use std::time::Duration;
 use ciro_base::clock;
 use ciro_consensus::testing::cluster::{self, Cluster, LIMIT, job, submission, submission_of, wait_until};
 use ciro_domain::apply::Position;
-use ciro_domain::archive::{Retain, Segment};
+use ciro_domain::state::archive::{Retain, Segment};
 use ciro_domain::{Command, LogEntry, State, Timestamp};
 use tokio_util::sync::CancellationToken;
 

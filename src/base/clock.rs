@@ -2,7 +2,7 @@
 //!
 //! Wall time is for people and for the log; it may jump. Durations are measured
 //! with [`instant`], which does not. The domain is told the time, see
-//! [`ciro_domain::time`].
+//! [`ciro_domain::basics::time`].
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

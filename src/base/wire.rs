@@ -66,15 +66,15 @@ pub const APPRAISE: &str = "appraise";
 pub const FEATURES: [&str; 11] = [
     "logs",
     APPRAISE,
-    ciro_domain::resources::FEATURE,
+    ciro_domain::jobs::resources::FEATURE,
     ciro_domain::files::TREES,
-    ciro_domain::container::IMAGE_OPTIONS,
-    ciro_domain::checkpoints::FEATURE,
-    ciro_domain::checkpoints::PARTS,
-    ciro_domain::checkpoints::GRACE,
+    ciro_domain::jobs::container::IMAGE_OPTIONS,
+    ciro_domain::jobs::checkpoints::FEATURE,
+    ciro_domain::jobs::checkpoints::PARTS,
+    ciro_domain::jobs::checkpoints::GRACE,
     ciro_domain::files::shared::FEATURE,
     ciro_domain::files::shared::URIS,
-    ciro_domain::project_run::FEATURE,
+    ciro_domain::jobs::project_run::FEATURE,
 ];
 
 /// Most jobs in one announcement. If there are more, those first in the queue are announced.

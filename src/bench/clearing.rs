@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use ciro_base::clock;
-use ciro_domain::clearing::{Edge, Slots, clear};
+use ciro_domain::market::clearing::{Edge, Slots, clear};
 use rand::rngs::StdRng;
 use rand::seq::index;
 use rand::{Rng as _, SeedableRng as _};

@@ -17,7 +17,7 @@ use anyhow::{Context as _, bail};
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::kafka::v1::Job;
-use ciro_domain::kafka::Header;
+use ciro_domain::journal::kafka::Header;
 use ciro_kafka::{Delivery, Handle, Intake, Message, Mode, Options, Security, Start, Timing, Topics, Writer};
 use prost::Message as _;
 use serde::Deserialize;

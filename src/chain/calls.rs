@@ -6,7 +6,8 @@
 //! Every call depends only on properties of a job that never change, so that every leader makes the same call. The
 //! contract accepts a repeated call only if it is identical in every felt.
 
-use ciro_domain::chain::{Call, Felt, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::Call;
 use ciro_domain::{Digest, Job, JobId, WorkerId};
 
 use super::selectors::{self, Name};

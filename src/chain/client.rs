@@ -27,7 +27,8 @@ use super::{Error, Handle, Options, Shared, State, View};
 use account::Key;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::alarms::Alarms;
-use ciro_domain::chain::{Felt, SettlementTarget};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::SettlementTarget;
 use transport::Transport;
 
 /// Reads use the preconfirmed state.

@@ -2,8 +2,9 @@
 
 use ciro_base::telemetry::alarms::DutyAlarm;
 use ciro_domain::Timestamp;
-use ciro_domain::chain::{Block, Felt, U256};
-use ciro_domain::currency::Currency;
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::Block;
+use ciro_domain::money::currency::Currency;
 
 use super::options::ContractVersion;
 

@@ -1,7 +1,7 @@
 //! Decodes answers of the contract. Every felt is checked, because the data is from outside.
 
 use ciro_domain::Digest;
-use ciro_domain::chain::{Felt, U256};
+use ciro_domain::basics::felt::{Felt, U256};
 
 /// The maximum length of an array. Longer answers are refused.
 const ITEMS_MAX: u64 = 10_000;

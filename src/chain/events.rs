@@ -1,6 +1,7 @@
 //! Decodes the contract's events. Their keys contain the ids.
 
-use ciro_domain::chain::{Block, Felt, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::Block;
 
 use super::decode::Reader;
 use super::selectors::{self, Name};

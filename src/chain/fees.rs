@@ -3,7 +3,7 @@
 //! Bounds are amounts of three kinds of gas, and maximum prices per unit. They allow 50 % more gas and twice the price
 //! of an estimate, so that they still suffice some blocks later. Unused gas is not paid.
 
-use ciro_domain::chain::Bounds;
+use ciro_domain::money::chain::Bounds;
 
 /// Additional data gas. If another transaction has freed or filled a storage cell since the estimate, this costs more
 /// than half of what a small transaction writes.

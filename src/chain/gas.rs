@@ -5,7 +5,7 @@
 //!
 //! [contracts/README.md]: ../../../contracts/README.md
 
-use ciro_domain::chain::{Bounds, Call};
+use ciro_domain::money::chain::{Bounds, Call};
 
 use super::{GasPrices, fees, selectors};
 
@@ -91,7 +91,7 @@ fn priced(l2_gas: u64, l1_data_gas: u64, prices: GasPrices, tip: u64) -> Bounds 
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::chain::{Felt, U256};
+    use ciro_domain::basics::felt::{Felt, U256};
     use ciro_domain::{Digest, JobId, PeerId};
 
     use super::*;

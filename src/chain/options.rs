@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use ciro_base::secret::Secret;
 use ciro_domain::Price;
-use ciro_domain::chain::{Confirmation, Felt, Policy};
-use ciro_domain::currency::Currency;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Confirmation, Policy};
+use ciro_domain::money::currency::Currency;
 use serde::Deserialize;
 
 /// The version of the contract, which determines what it can do.

@@ -1,6 +1,6 @@
 //! Selectors of the contracts' functions and events: the lowest 250 bits of Keccak-256 of their names.
 
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 
 /// Combines four times 16 hex digits, the highest first.
 const fn felt(parts: [u64; 4]) -> [u8; 32] {

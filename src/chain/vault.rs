@@ -2,8 +2,9 @@
 
 use ciro_domain::Price;
 use ciro_domain::access::ClientId;
-use ciro_domain::chain::{Call, Felt};
-use ciro_domain::vault::{OnChain, Payout};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::Call;
+use ciro_domain::money::vault::{OnChain, Payout};
 
 use super::decode::Reader;
 use super::selectors::{self, Name};

@@ -6,7 +6,7 @@ pub(crate) mod dev_broker;
 pub(crate) mod history;
 pub(crate) mod kafka;
 
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
 use serde_json::{Value, json};
 
 use super::Remote;

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use ciro_chain::ContractVersion;
 use ciro_domain::Price;
-use ciro_domain::chain::{Confirmation, Felt, Policy};
-use ciro_domain::currency::{Amount, Currency};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Confirmation, Policy};
+use ciro_domain::money::currency::{Amount, Currency};
 use serde::{Deserialize, Deserializer, de};
 
 use super::{Config, Environment, Secret, unless_empty};

@@ -66,7 +66,7 @@ pub use traces::Traces;
 use ciro_api::PlainHttp;
 use ciro_base::secret::Secret;
 use ciro_domain::NodeId;
-use ciro_domain::reputation::Rules;
+use ciro_domain::workers::reputation::Rules;
 
 /// All problems of a configuration, one per line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

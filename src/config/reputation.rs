@@ -1,6 +1,6 @@
 //! The section `[reputation]`: how much each event changes a worker's reputation.
 
-use ciro_domain::reputation::RULES;
+use ciro_domain::workers::reputation::RULES;
 
 use super::key::{Key, integer};
 

@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use ciro_base::operator_files;
 use ciro_domain::PeerId;
-use ciro_domain::chain::Felt;
-use ciro_domain::currency::Amount;
+use ciro_domain::basics::felt::Felt;
 use ciro_domain::membership::Token;
+use ciro_domain::money::currency::Amount;
 
 use super::Environment;
 

@@ -32,7 +32,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 
 use ciro_base::tasks::Tasks;
-use ciro_domain::archive::{Archived, SealedSegment, Segment};
+use ciro_domain::state::archive::{Archived, SealedSegment, Segment};
 use ciro_domain::{Digest, JobId, JobState, State, Timestamp};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::Notify;

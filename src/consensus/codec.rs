@@ -4,14 +4,14 @@
 //! the format, which a test checks: a sequence is its length followed by its elements. So encoded commands can be
 //! joined into an encoded [`LogEntry`] without decoding them.
 //!
-//! The first byte of a record is its layout: the [feature level](ciro_domain::feature_level) at which it was written.
+//! The first byte of a record is its layout: the [feature level](ciro_domain::basics::feature_level) at which it was written.
 //! So an older build names the cause when it can not read a new command.
 
 use std::fmt;
 use std::io;
 
 use bytes::Bytes;
-use ciro_domain::feature_level::FIRST;
+use ciro_domain::basics::feature_level::FIRST;
 use ciro_domain::{Command, LogEntry, Timestamp};
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -149,7 +149,7 @@ pub(super) fn way_out(newest: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::feature_level::ACCESS;
+    use ciro_domain::basics::feature_level::ACCESS;
     use ciro_domain::{JobId, PeerId};
 
     use super::*;

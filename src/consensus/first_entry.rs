@@ -8,7 +8,7 @@
 use std::io;
 
 use ciro_domain::access::AccessCommand;
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::{Command, NodeId, State};
 use openraft::EntryPayload;
 

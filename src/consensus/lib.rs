@@ -100,7 +100,7 @@ pub enum Error {
     #[error("the feature level was raised while the commands waited")]
     LevelRaised,
     /// No effect: a command needs this feature level, and the cluster is below it.
-    #[error("{}", ciro_domain::feature_level::needs(*.0))]
+    #[error("{}", ciro_domain::basics::feature_level::needs(*.0))]
     NeedsLevel(u32),
     /// No effect; safe to retry later.
     #[error("too many commands are in flight")]
@@ -293,7 +293,7 @@ pub struct Options {
     pub inflight: usize,
     /// New jobs are refused when less than this is free on disk.
     pub min_free_bytes: u64,
-    /// The highest feature level that this node supports: [`ciro_domain::feature_level::NEWEST`], except in tests.
+    /// The highest feature level that this node supports: [`ciro_domain::basics::feature_level::NEWEST`], except in tests.
     pub newest_level: u32,
     /// Whether reads may rely on the leader's lease, and so on clocks; see [`linearizable_read`].
     pub lease_reads: bool,

@@ -8,9 +8,9 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use ciro_domain::command::Reply;
 #[cfg(doc)]
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::ACCESS;
+use ciro_domain::command::Reply;
 use ciro_domain::membership::MembershipError;
 use ciro_domain::{Digest, NodeId, Timestamp};
 use ciro_storage as storage;

@@ -3,11 +3,11 @@
 use std::collections::HashMap;
 
 use ciro_base::tasks::Tasks;
+use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::command::Submit;
-use ciro_domain::dependencies::EndedParent;
-use ciro_domain::feature_level::MARKET;
 use ciro_domain::files::Owner;
-use ciro_domain::kafka::IntakeItem;
+use ciro_domain::jobs::dependencies::EndedParent;
+use ciro_domain::journal::kafka::IntakeItem;
 use ciro_domain::{Command, Job, JobId, State};
 
 use crate::Unreadable;

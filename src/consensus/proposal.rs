@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::ACCESS;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::codec::Encoded;

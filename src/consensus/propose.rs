@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use ciro_base::clock;
 use ciro_base::telemetry::metrics;
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::{NodeId, State, Timestamp};
 use ciro_mesh::Lane;
 use ciro_storage as storage;

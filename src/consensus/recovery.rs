@@ -26,9 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::archive::Segment;
-use ciro_domain::feature_level::NEWEST;
-use ciro_domain::restore::Sinks;
+use ciro_domain::apply::restore::Sinks;
+use ciro_domain::basics::feature_level::NEWEST;
+use ciro_domain::state::archive::Segment;
 use ciro_domain::{Digest, NodeId, State, Timestamp};
 use ciro_storage::{Batch, Store};
 use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_base::clock;
 use ciro_base::telemetry::request;
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::{NodeId, State};
 use ciro_mesh::Lane;
 

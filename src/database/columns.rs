@@ -6,7 +6,7 @@ use std::error::Error;
 
 use bytes::BytesMut;
 use ciro_domain::JobState;
-use ciro_domain::job::Source as Submitted;
+use ciro_domain::jobs::job::Source as Submitted;
 use tokio_postgres::types::{IsNull, ToSql, Type, to_sql_checked};
 use uuid::Uuid;
 

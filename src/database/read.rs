@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::archive::Archived;
-use ciro_domain::ends::EndKey;
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::state::archive::Archived;
+use ciro_domain::state::ends::EndKey;
 use ciro_domain::{Job, JobId, Timestamp};
 use tokio_postgres::types::Type;
 use uuid::Uuid;

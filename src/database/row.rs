@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use ciro_domain::archive::Archived;
-use ciro_domain::ends::{AttemptTimes, EndKey};
-use ciro_domain::job::{Cause, EXIT_CODE_PREFIX, JobError, Source, Transition};
+use ciro_domain::jobs::job::{Cause, EXIT_CODE_PREFIX, JobError, Source, Transition};
+use ciro_domain::state::archive::Archived;
+use ciro_domain::state::ends::{AttemptTimes, EndKey};
 use ciro_domain::{Job, JobState, Price};
 use serde_json::json;
 
@@ -150,7 +150,8 @@ fn without_texts(archived: &Archived) -> Archived {
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
     for run in &mut job.runs {
         run.award.evidence = None;
-        if let Some(ciro_domain::run::Vote::Failure(error)) = run.voting.as_mut().and_then(|it| it.vote.as_mut()) {
+        if let Some(ciro_domain::jobs::run::Vote::Failure(error)) = run.voting.as_mut().and_then(|it| it.vote.as_mut())
+        {
             keep_only_exit_code(error);
         }
     }
@@ -189,7 +190,8 @@ fn array(items: &[String]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::{Command, JobId, PeerId, fixtures};
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{Command, JobId, PeerId};
 
     use super::*;
 
@@ -201,7 +203,7 @@ mod tests {
         let job = Arc::make_mut(&mut archived.job);
         job.error = Some(Box::new(JobError { code: "cancelled".to_owned(), detail: "a\0 hunter2 é".to_owned() }));
         job.spec.input.uri = Some("https://a.example/?key=hunter2".into());
-        job.spec.extensions = [ciro_domain::extension::JobExtension::Name("hunter2".into())].into();
+        job.spec.extensions = [ciro_domain::jobs::extension::JobExtension::Name("hunter2".into())].into();
         job.spec.callback_url = Some("https://b.example/hunter2".into());
         (archived.payload, archived.output) = (Some(b"hunter2"[..].into()), Some(b"hunter2"[..].into()));
         archived

@@ -3,7 +3,7 @@
 //! The statement has an effect only if `source` is as its writer last saw it. So a deposed leader, a lost answer and a
 //! database that was set back all end the same way: the writer reads `source`, and continues from there.
 
-use ciro_domain::ends::EndKey;
+use ciro_domain::state::ends::EndKey;
 use ciro_domain::{JobId, Timestamp};
 use tokio_postgres::types::Type;
 use uuid::Uuid;

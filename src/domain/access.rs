@@ -13,7 +13,7 @@
 //!
 //! Everything here belongs to feature level [`ACCESS`]. At the first level no token exists, and none is needed.
 //!
-//! [`ACCESS`]: super::feature_level::ACCESS
+//! [`ACCESS`]: crate::basics::feature_level::ACCESS
 
 mod audit;
 mod invitation;
@@ -37,9 +37,9 @@ pub use right::{Right, Rights};
 pub use ticket::{Grant, Holder, TICKETS_MAX, TOKEN_TTL_MS, Ticket, TicketCommand, TicketRefusal};
 pub use token::{Accounts, ClientId, Token, TokenId, TokenSecret, WorkerInvitation, is_name};
 
-use super::cow_map::{Map, Set};
-use super::ids::{Digest, WorkerId};
-use super::time::Timestamp;
+use crate::basics::cow_map::{Map, Set};
+use crate::basics::ids::{Digest, WorkerId};
+use crate::basics::time::Timestamp;
 
 /// Tokens remembered, ended ones included.
 pub const TOKENS_MAX: usize = 10_000;
@@ -122,11 +122,11 @@ pub enum AccessCommand {
     },
     /// As [`Self::Create`], for a token whose jobs run only on trusted workers.
     CreateOnlyTrusted(Box<NewToken>),
-    /// This and the following command belong to [`super::ledger`].
+    /// This and the following command belong to [`crate::money::ledger`].
     CreatePrepaid {
         new: Box<NewToken>,
         only_trusted: bool,
-        terms: crate::ledger::PrepaidToken,
+        terms: crate::money::ledger::PrepaidToken,
     },
     /// Adds to a client's balance, once for each `key`.
     Credit {
@@ -134,16 +134,16 @@ pub enum AccessCommand {
         amount: crate::Price,
         key: Digest,
     },
-    Books(Box<crate::books::BooksCommand>),
+    Books(Box<crate::money::books::BooksCommand>),
     /// Makes a token valid for at least this time from now on, also if it has expired. `None`: for ever.
     Renew {
         token: TokenId,
         ttl_ms: Option<u64>,
     },
     Ticket(TicketCommand),
-    Bind(crate::ledger::Binding),
-    Repair(Box<crate::books::repairs::Repair>),
-    Share(crate::shares::ShareCommand),
+    Bind(crate::money::ledger::Binding),
+    Repair(Box<crate::money::books::repairs::Repair>),
+    Share(crate::market::shares::ShareCommand),
 }
 
 /// A token to create. The secret itself never reaches the log.
@@ -257,12 +257,12 @@ pub struct Policy {
 pub struct Access {
     pub(super) policy: Policy,
     pub(super) tokens: Map<TokenId, Arc<Token>>,
-    /// The names of the tokens' clients, and those that the [books](crate::books) keep. Not stored.
+    /// The names of the tokens' clients, and those that the [books](crate::money::books) keep. Not stored.
     pub(super) clients: Map<ClientId, Box<str>>,
     pub(super) admitted: Set<WorkerId>,
     pub(super) audit: Map<u64, Arc<AuditEntry>>,
     pub(super) tickets: Map<Digest, Arc<Ticket>>,
-    pub(super) shares: Arc<crate::shares::ShareRules>,
+    pub(super) shares: Arc<crate::market::shares::ShareRules>,
     pub(super) refused_keys: RefusedKeys,
 }
 

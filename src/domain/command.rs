@@ -3,26 +3,29 @@
 //! A [`LogEntry`] is one log entry: commands that arrived together, with one timestamp from the leader. Each command
 //! gets one [`Reply`]. A rejection is replicated and returned like a success, but changes nothing.
 
+pub mod declaration;
+pub mod validate;
+
 use serde::{Deserialize, Serialize};
 
 use super::access::{AccessCommand, AccessError, Caller, Decided};
-use super::archive::Retain;
-use super::auction::PackedEvidence;
-use super::callback::CallbackOutcome;
-use super::chain::ChainCommand;
-use super::currency::Currency;
-use super::dependencies::ChildCommand;
 use super::files::{FileCommand, FileError};
-use super::ids::{Digest, JobId, Price, WorkerId};
-use super::job::{JobSpec, JobState, Source};
 use super::journal::Sink;
-use super::kafka::{Ingest, Ingested, Partition};
-use super::lots::LotCommand;
 use super::membership;
-use super::reputation::Rules;
-use super::sink_backlog::Backlog;
-use super::time::Timestamp;
-use super::worker::{Capabilities, Liveness, Location};
+use crate::basics::ids::{Digest, JobId, Price, WorkerId};
+use crate::basics::time::Timestamp;
+use crate::jobs::callback::CallbackOutcome;
+use crate::jobs::dependencies::ChildCommand;
+use crate::jobs::job::{JobSpec, JobState, Source};
+use crate::journal::kafka::{Ingest, Ingested, Partition};
+use crate::journal::sink_backlog::Backlog;
+use crate::market::auction::PackedEvidence;
+use crate::money::chain::ChainCommand;
+use crate::money::currency::Currency;
+use crate::state::archive::Retain;
+use crate::trust::lots::LotCommand;
+use crate::workers::reputation::Rules;
+use crate::workers::worker::{Capabilities, Liveness, Location};
 
 /// One log entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -117,7 +120,7 @@ pub enum Command {
     ResetIntake {
         cluster: String,
     },
-    /// Sends a dead letter back to its topic; see [`super::kafka::QueuedDeadLetter::replay`].
+    /// Sends a dead letter back to its topic; see [`crate::journal::kafka::QueuedDeadLetter::replay`].
     ReplayLetter {
         letter: u64,
     },
@@ -130,7 +133,7 @@ pub enum Command {
     },
     /// Changes the state of settlement.
     Chain(ChainCommand),
-    /// The outcome of a callback; see [`super::callback`].
+    /// The outcome of a callback; see [`crate::jobs::callback`].
     CalledBack {
         event: u64,
         called: CallbackOutcome,
@@ -139,27 +142,27 @@ pub enum Command {
     Retain(Retain),
     /// Changes the membership.
     Member(membership::MembershipCommand),
-    /// Raises the cluster's feature level by one; see [`super::feature_level`].
+    /// Raises the cluster's feature level by one; see [`crate::basics::feature_level`].
     RaiseLevel {
         to: u32,
     },
     /// Changes how much each fact changes a reputation.
     SetRules(Rules),
-    /// Kafka does not have the next offset; see [`super::kafka::Intake::stuck`].
+    /// Kafka does not have the next offset; see [`crate::journal::kafka::Intake::stuck`].
     MarkPartitionStuck {
         partition: Partition,
         next: u64,
     },
     /// A client's command, with its caller. All commands of clients are sent so since [`ACCESS`].
     ///
-    /// [`ACCESS`]: super::feature_level::ACCESS
+    /// [`ACCESS`]: crate::basics::feature_level::ACCESS
     ByClient {
         caller: Caller,
         command: Box<Command>,
     },
     /// Changes who may do what.
     Access(AccessCommand),
-    /// The leader epochs of the records before these offsets; see [`super::kafka::Kafka::epoch`].
+    /// The leader epochs of the records before these offsets; see [`crate::journal::kafka::Kafka::epoch`].
     NoteEpochs(Vec<(Partition, u64, i32)>),
     /// As [`Self::Decline`], because the server that runs the job is not ready. The worker's reputation stays.
     NotReady {
@@ -180,12 +183,12 @@ pub enum Command {
     },
     /// The payment token, as the leader has read it from the chain.
     SetCurrency(Option<Currency>),
-    /// A client has received a part of this attempt's output: see [`super::models`].
+    /// A client has received a part of this attempt's output: see [`crate::jobs::models`].
     Streamed {
         job: JobId,
         attempt: u32,
     },
-    /// As [`Self::Assign`], for a bid with an [hourly part](super::hourly).
+    /// As [`Self::Assign`], for a bid with an [hourly part](crate::money::hourly).
     AssignHourly {
         job: JobId,
         attempt: u32,
@@ -195,19 +198,19 @@ pub enum Command {
         evidence: Option<PackedEvidence>,
         hourly_part: Price,
     },
-    Vault(crate::vault::VaultCommand),
-    Model(crate::models::ModelCommand),
-    /// Marks a job as [replaced](super::replaced), and cancels it. The job may be in the archive.
+    Vault(crate::money::vault::VaultCommand),
+    Model(crate::jobs::models::ModelCommand),
+    /// Marks a job as [replaced](crate::jobs::replaced), and cancels it. The job may be in the archive.
     Replace {
         job: JobId,
     },
-    Batch(Box<crate::batches::BatchCommand>),
-    /// Comes before a result in which [calls](super::calls) have failed, or have printed nothing.
+    Batch(Box<crate::jobs::batches::BatchCommand>),
+    /// Comes before a result in which [calls](crate::jobs::calls) have failed, or have printed nothing.
     NoteCalls {
         job: JobId,
-        note: crate::calls::CallsNote,
+        note: crate::jobs::calls::CallsNote,
     },
-    /// A client connects to an attempt by [SSH](super::ssh). Only the audit changes.
+    /// A client connects to an attempt by [SSH](crate::jobs::ssh). Only the audit changes.
     Enter {
         job: JobId,
         attempt: u32,
@@ -378,7 +381,7 @@ pub enum Rejection {
     /// The data that is kept for lagging sinks has reached its limit.
     #[error("no room for new jobs: {kept} are kept for {}, which lags", sink.as_str())]
     SinkLags { sink: Sink, kept: Backlog },
-    /// The backlog has room, but this client has used its share. See [`super::fair_queueing`].
+    /// The backlog has room, but this client has used its share. See [`crate::market::fair_queueing`].
     #[error("{} share of the backlog", whose(client.as_deref()))]
     ClientFull { client: Option<Box<str>> },
     #[error("{0}")]
@@ -395,7 +398,7 @@ pub enum Rejection {
     OtherUpdate,
     #[error("there is no room for the list of the batch's members: the limit is {0}")]
     ListsFull(String),
-    /// See [`super::shares`].
+    /// See [`crate::market::shares`].
     #[error("{0}")]
     AboveLimit(String),
     /// See [`super::access::Premises`].

@@ -21,7 +21,7 @@ pub mod shared;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::plural::counted;
+use crate::basics::plural::counted;
 use serde::{Deserialize, Serialize};
 
 pub use self::job_inputs::{
@@ -32,11 +32,11 @@ pub use self::outputs::Unstored;
 pub use self::parts::PARTS_MAX;
 use super::access::ClientId;
 use super::command::Complete;
-use super::cow_map::{Map, Set};
-use super::feature_level::MARKET;
-use super::ids::{Digest, JobId, NodeId};
-use super::job::Source;
-use super::time::Timestamp;
+use crate::basics::cow_map::{Map, Set};
+use crate::basics::feature_level::MARKET;
+use crate::basics::ids::{Digest, JobId, NodeId};
+use crate::basics::time::Timestamp;
+use crate::jobs::job::Source;
 
 /// The slowest link that is supported, in bytes per millisecond: 128 kbit/s.
 pub const RATE_MIN: u64 = 16;
@@ -78,7 +78,7 @@ impl FileKey {
         Self { owner: Owner::of(source), sha256 }
     }
 
-    /// The key of this file while it is a [held output](super::check). No caller has that owner.
+    /// The key of this file while it is a [held output](crate::trust::check). No caller has that owner.
     #[must_use]
     pub fn held(self) -> Self {
         Self { owner: Owner(self.owner.0.map(|byte| !byte)), ..self }
@@ -198,12 +198,12 @@ pub enum FileCommand {
     ForgetOutput(FileKey),
     /// Makes an entry for a checkpoint, and records it with its job.
     Save {
-        save: Box<crate::checkpoints::Save>,
+        save: Box<crate::jobs::checkpoints::Save>,
         copies: Copies,
     },
     /// An output was the answer to a request below `/v1`. Its client cannot ask for it there again, so it is spare at once.
     Delivered(FileKey),
-    Checkpoint(Box<crate::checkpoints::SaveCommand>),
+    Checkpoint(Box<crate::jobs::checkpoints::SaveCommand>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

@@ -12,18 +12,21 @@
 //! Invariants
 //!
 //! * Sequence numbers start at 1 and have no gaps, except for ranges that were skipped when a backup was restored, see
-//!   [`super::restore`].
+//!   [`crate::apply::restore`].
 //! * A cursor never decreases and never exceeds the newest sequence number.
+
+pub mod kafka;
+pub mod sink_backlog;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::cow_map::Map;
-use super::ids::{JobId, WorkerId};
-use super::job::{Cause, JobState};
-use super::time::Timestamp;
-use super::worker::WorkerState;
+use crate::basics::cow_map::Map;
+use crate::basics::ids::{JobId, WorkerId};
+use crate::basics::time::Timestamp;
+use crate::jobs::job::{Cause, JobState};
+use crate::workers::worker::WorkerState;
 
 /// Entries kept for readers without a cursor (server-sent events).
 pub const KEEP: usize = 50_000;
@@ -40,7 +43,7 @@ named_enum! {
     #[serde(rename_all = "snake_case")]
     pub enum Sink {
         Kafka = "kafka",
-        /// Settlement. Its cursor says which entries are planned, see [`super::chain`].
+        /// Settlement. Its cursor says which entries are planned, see [`crate::money::chain`].
         Chain = "chain",
         History = "history",
     }

@@ -27,8 +27,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{Digest, NodeId};
-use super::time::Timestamp;
+use crate::basics::ids::{Digest, NodeId};
+use crate::basics::time::Timestamp;
 
 /// Maximum number of members, learners included.
 pub const MEMBERS_MAX: usize = 31;

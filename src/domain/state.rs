@@ -1,47 +1,53 @@
 //! The replicated state.
 //!
-//! Jobs, workers, payloads, outputs and the journal are stored; the indexes in [`super::index`] are computed
+//! Jobs, workers, payloads, outputs and the journal are stored; the indexes in [`crate::state::index`] are computed
 //! from them. Inputs and outputs are kept apart from the jobs, so that a transition copies only a small
 //! record. Inputs and outputs stay as long as the job does. Only a cancelled job loses its input, and a job that
 //! completes below feature level 4.
 //!
 //! Invariants
 //!
-//! * Clones share records, see [`super::cow_map`]; a clone never changes.
+//! * Clones share records, see [`crate::basics::cow_map`]; a clone never changes.
 //! * After every record, all limits in [`LIMITS`] hold: submissions and registrations are refused, finished
 //!   jobs are archived, journal entries are dropped.
+
+pub mod archive;
+pub mod ends;
+pub(crate) mod idempotency_keys;
+pub(crate) mod index;
+pub mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::access::{Access, ClientId, Token};
-use super::accounts::Accounts;
-use super::archive::Archive;
-use super::attempt_fence::AttemptFence;
-use super::batches::Batches;
-use super::books::Month;
-use super::callback::Callbacks;
-use super::chain::ChainState;
 use super::command::Command;
-use super::cow_map::Map;
-use super::fair_queueing::ClientShares;
-use super::feature_level;
 use super::files::Files;
-use super::idempotency_keys::IdempotencyKeys;
-use super::ids::{Digest, JobId, WorkerId};
-use super::index::{Index, state_index};
-use super::job::{Job, JobState, Source};
 use super::journal::{Event, JOURNAL_MAX, Journal, KEEP};
-use super::kafka::{Kafka, OutputTopic};
-use super::ledger::Ledger;
-use super::lots::Lots;
 use super::membership::Members;
-use super::reputation::{self, Rules, is_banned};
-use super::resources::Resources;
-use super::run::Run;
-use super::time::Timestamp;
 use super::trust::Trust;
-use super::worker::{Liveness, REPUTATION_START, Worker, WorkerState};
+use crate::basics::cow_map::Map;
+use crate::basics::feature_level;
+use crate::basics::ids::{Digest, JobId, WorkerId};
+use crate::basics::time::Timestamp;
+use crate::jobs::attempt_fence::AttemptFence;
+use crate::jobs::batches::Batches;
+use crate::jobs::callback::Callbacks;
+use crate::jobs::job::{Job, JobState, Source};
+use crate::jobs::resources::Resources;
+use crate::jobs::run::Run;
+use crate::journal::kafka::{Kafka, OutputTopic};
+use crate::market::fair_queueing::ClientShares;
+use crate::money::books::Month;
+use crate::money::chain::ChainState;
+use crate::money::earnings::Accounts;
+use crate::money::ledger::Ledger;
+use crate::state::archive::Archive;
+use crate::state::idempotency_keys::IdempotencyKeys;
+use crate::state::index::{Index, state_index};
+use crate::trust::lots::Lots;
+use crate::workers::reputation::{self, Rules, is_banned};
+use crate::workers::worker::{Liveness, REPUTATION_START, Worker, WorkerState};
 
 /// Limits of the state. They are part of `apply`, so they are the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,7 +217,7 @@ impl State {
         self.level
     }
 
-    pub fn follows(&self, rule: super::feature_level::Rule) -> bool {
+    pub fn follows(&self, rule: crate::basics::feature_level::Rule) -> bool {
         self.level >= rule.level()
     }
 

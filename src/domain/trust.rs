@@ -1,25 +1,28 @@
 //! Which workers the operator trusts or has blocked, and which of them a job allows.
 //!
 //! Keys and payout addresses are free, so trust is never earned: only an administrator gives it. A worker that is not
-//! trusted is a *stranger*. Everything here needs feature level [`MARKET`](crate::feature_level::MARKET).
+//! trusted is a *stranger*. Everything here needs feature level [`MARKET`](crate::basics::feature_level::MARKET).
 //!
 //! Invariants
 //!
 //! * Trust and blocks belong to a key, whether it is registered or not. No key is both trusted and blocked.
 //! * The [`Standing`] of every registered worker agrees with these lists.
 
+pub mod check;
+pub mod lots;
+
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::access::TokenId;
-use super::chain::Felt;
-use super::cow_map::{Map, Set};
-use super::extension::{JobExtension, find_extension};
-use super::ids::{Digest, WorkerId};
-use super::job::JobSpec;
-use super::time::Timestamp;
-use super::worker::{Capabilities, Worker};
+use crate::basics::cow_map::{Map, Set};
+use crate::basics::felt::Felt;
+use crate::basics::ids::{Digest, WorkerId};
+use crate::basics::time::Timestamp;
+use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::job::JobSpec;
+use crate::workers::worker::{Capabilities, Worker};
 
 mod queries;
 
@@ -60,7 +63,7 @@ pub struct Standing {
     /// The worker is neither trusted nor admitted, so it gets secrets only from jobs that name it.
     pub is_outsider: bool,
     pub is_in_closed_cluster: bool,
-    /// The cluster follows [`Rule::AnyVariable`](crate::feature_level::Rule::AnyVariable).
+    /// The cluster follows [`Rule::AnyVariable`](crate::basics::feature_level::Rule::AnyVariable).
     pub may_take_any_variable: bool,
 }
 
@@ -102,7 +105,7 @@ impl Worker {
 }
 
 impl Capabilities {
-    /// See [`crate::extension::WorkerExtension::RunsClientCode`].
+    /// See [`crate::jobs::extension::WorkerExtension::RunsClientCode`].
     pub fn client_code_types(&self) -> &[String] {
         find_extension!(self, WorkerExtension::RunsClientCode).map_or(&[], Vec::as_slice)
     }

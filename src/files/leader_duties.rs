@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::feature_level::EXTENSIONS;
+use ciro_domain::basics::feature_level::EXTENSIONS;
 use ciro_domain::files::{FileCommand, Object, Place};
 use tokio::time::sleep;
 

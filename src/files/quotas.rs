@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro_domain::feature_level::EXTENSIONS;
+use ciro_domain::basics::feature_level::EXTENSIONS;
 use ciro_domain::files::{FileCommand, Quotas};
 
 use super::{Error, Files};

@@ -11,7 +11,7 @@ use ciro_base::caller;
 use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_base::wire::proto::mesh::v1::{FileReply, UploadPart};
 use ciro_domain::access::Caller;
-use ciro_domain::feature_level::MARKET;
+use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::files::{FileKey, Kind};
 use ciro_domain::{Digest, NodeId, Rejection, State};
 use ciro_mesh::fetch::PART_MAX;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_blobs::blob_store::BlobWriter;
 use ciro_domain::Digest;
-use ciro_domain::feature_level::MARKET;
+use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::files::FileCommand;
 use tokio::time::sleep;
 

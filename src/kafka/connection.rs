@@ -2,7 +2,7 @@
 
 use ciro_base::telemetry::alarms::DutyAlarm;
 use ciro_domain::Timestamp;
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 
 /// The connection as seen by this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Errors of the Kafka client.
 
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

@@ -1,6 +1,6 @@
 //! Records that are read from or written to Kafka, byte for byte.
 
-use ciro_domain::kafka::{Header, Partition};
+use ciro_domain::journal::kafka::{Header, Partition};
 
 use super::OffsetRange;
 

@@ -1,7 +1,7 @@
 //! Callbacks: HTTP requests that tell clients that their jobs have ended.
 //!
 //! When a job with a callback URL ends, the same `apply` stores a notice in the replicated state
-//! ([`ciro_domain::callback`]). This duty posts the notices and records the outcomes. A notice is
+//! ([`ciro_domain::jobs::callback`]). This duty posts the notices and records the outcomes. A notice is
 //! removed when its receiver accepts it (2xx), or when it is given up: it is too old and was tried
 //! in vain, the receiver is gone (410), its address is forbidden, or too many notices wait.
 //!
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_base::telemetry::metrics;
-use ciro_domain::callback::{CallbackOutcome, PendingCallback};
+use ciro_domain::jobs::callback::{CallbackOutcome, PendingCallback};
 use ciro_domain::{Command, Timestamp};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;

@@ -21,8 +21,9 @@ use ciro_base::clock::{self, Backoff};
 use ciro_base::telemetry::alarms::{Alarm, AlarmKind};
 use ciro_chain::{self as chain, ContractVersion, Event, EventKind, Handle};
 use ciro_consensus as consensus;
-use ciro_domain::chain::{Block, ChainCommand, ChainState, Payment, SubmittedJob, TAIL_MAX, U256};
+use ciro_domain::basics::felt::U256;
 use ciro_domain::command::Rejection;
+use ciro_domain::money::chain::{Block, ChainCommand, ChainState, Payment, SubmittedJob, TAIL_MAX};
 use ciro_domain::{Command, JobId, State};
 use tracing::{debug, info, warn};
 

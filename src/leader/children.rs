@@ -18,8 +18,8 @@ use std::sync::Arc;
 
 use ciro_base::tasks::Tasks;
 use ciro_consensus as consensus;
-use ciro_domain::dependencies::{ChildCommand, PARENTS_MAX, Verdict};
-use ciro_domain::job::Cause;
+use ciro_domain::jobs::dependencies::{ChildCommand, PARENTS_MAX, Verdict};
+use ciro_domain::jobs::job::Cause;
 use ciro_domain::journal::Event;
 use ciro_domain::{Command, Job, JobId, JobState, State};
 use tracing::{debug, warn};

@@ -11,7 +11,7 @@ use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_consensus as consensus;
 use ciro_domain::WorkerId;
-use ciro_domain::job::Cause;
+use ciro_domain::jobs::job::Cause;
 use ciro_domain::journal::{Entry, Event};
 use futures::{StreamExt, stream};
 

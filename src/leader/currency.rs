@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ciro_consensus as consensus;
 use ciro_domain::Command;
-use ciro_domain::feature_level::MARKET;
+use ciro_domain::basics::feature_level::MARKET;
 
 use super::{Options, PeriodicDuty, TermContext};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ciro_consensus as consensus;
-use ciro_domain::outage_wait::OutageWaits;
+use ciro_domain::jobs::outage_wait::OutageWaits;
 use ciro_domain::{Command, State, Timestamp};
 
 use super::{Options, PeriodicDuty, TermContext};

@@ -21,10 +21,10 @@ use ciro_base::telemetry::{metrics, traces};
 use ciro_base::wire::proto::job::v1 as job_proto;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
-use ciro_domain::extension::JobExtension;
-use ciro_domain::feature_level::{EXTENSIONS, Rule};
-use ciro_domain::run::Run;
-use ciro_domain::waiting_slots::{BACKLOG_MS, SHORT_MIN_MS, WAIT_FACTOR};
+use ciro_domain::basics::feature_level::{EXTENSIONS, Rule};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::run::Run;
+use ciro_domain::market::waiting_slots::{BACKLOG_MS, SHORT_MIN_MS, WAIT_FACTOR};
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use futures::FutureExt as _;
 use futures::StreamExt;
@@ -108,7 +108,7 @@ pub(super) struct Item {
     wait_ms: u32,
     payment: proto::Payment,
     pay_terms: Option<proto::PayTerms>,
-    warm: Option<ciro_domain::keep_warm::Warm>,
+    warm: Option<ciro_domain::jobs::keep_warm::Warm>,
 }
 
 pub(super) async fn run(term: TermContext, tasks: Tasks) {

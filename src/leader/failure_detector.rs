@@ -28,8 +28,8 @@ use ciro_base::soft_state::Heartbeats;
 
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
-use ciro_domain::worker::Liveness;
-use ciro_domain::worker_health::HealthReport;
+use ciro_domain::workers::worker::Liveness;
+use ciro_domain::workers::worker_health::HealthReport;
 use ciro_domain::{Command, WorkerId};
 use tracing::info;
 
@@ -264,7 +264,8 @@ fn is_gone(silence: Duration, asked: bool, limit: Duration) -> bool {
 mod tests {
     use ciro_base::soft_state::LastHeartbeat;
     use ciro_base::wire::proto::mesh::v1 as proto;
-    use ciro_domain::{JobId, PeerId, Price, fixtures};
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{JobId, PeerId, Price};
 
     use super::*;
 

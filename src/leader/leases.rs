@@ -10,7 +10,7 @@
 //!
 //! * The worker went offline (`failure_detector`), and another worker took over the job.
 //! * The lease expired, and the worker does not report the attempt. If it is offline, its grace must be
-//!   over too ([`ciro_domain::disconnect_grace`]), and any wait for the end of an outage ([`ciro_domain::outage_wait`]).
+//!   over too ([`ciro_domain::jobs::disconnect_grace`]), and any wait for the end of an outage ([`ciro_domain::jobs::outage_wait`]).
 //! * The worker is online, but its heartbeats omit an attempt that the log has as running.
 //! * The worker still reports an attempt that it should have ended at its timeout: such a lease is
 //!   not renewed. The time is also measured within this term, so that a jump of the log's clock
@@ -27,10 +27,10 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
 use ciro_domain::command::Fail;
-use ciro_domain::job::Award;
-use ciro_domain::outage_wait::OutageWaits;
-use ciro_domain::phase::RunPhase;
-use ciro_domain::run::Run;
+use ciro_domain::jobs::job::Award;
+use ciro_domain::jobs::outage_wait::OutageWaits;
+use ciro_domain::jobs::phase::RunPhase;
+use ciro_domain::jobs::run::Run;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::info;
 
@@ -63,7 +63,7 @@ pub(super) struct Leases {
     omitted: BTreeMap<Key, (u32, u64)>,
     /// Attempts whose workers have not been told their current lease.
     pub(super) unsent: BTreeSet<Key>,
-    /// Runs that pay for their [known time](ciro_domain::known_time), and that this term has not confirmed yet.
+    /// Runs that pay for their [known time](ciro_domain::money::known_time), and that this term has not confirmed yet.
     unconfirmed: BTreeSet<Key>,
     /// Renewals that are being sent.
     sending: PendingRequests<Vec<Key>>,
@@ -359,8 +359,9 @@ pub(super) fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::worker::Liveness;
-    use ciro_domain::{PeerId, Price, fixtures};
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::workers::worker::Liveness;
+    use ciro_domain::{PeerId, Price};
 
     use super::*;
 

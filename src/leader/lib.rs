@@ -62,7 +62,7 @@ use ciro_chain as chain;
 use ciro_consensus::{self as consensus, Committed};
 use ciro_database as database;
 use ciro_domain::command::Reply;
-use ciro_domain::reputation::Rules;
+use ciro_domain::workers::reputation::Rules;
 use ciro_domain::{Command, WorkerId};
 use ciro_kafka as kafka;
 use ciro_mesh as mesh;

@@ -1,4 +1,4 @@
-//! Closes the [lots](ciro_domain::lots) that are due. Only the chance comes from here: the log does the rest.
+//! Closes the [lots](ciro_domain::trust::lots) that are due. Only the chance comes from here: the log does the rest.
 
 use std::time::Duration;
 

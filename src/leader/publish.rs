@@ -65,7 +65,7 @@ use ciro_base::telemetry::metrics;
 use ciro_consensus::Leadership;
 use ciro_domain::State;
 use ciro_domain::journal::Sink;
-use ciro_domain::kafka::OutputTopic;
+use ciro_domain::journal::kafka::OutputTopic;
 use ciro_kafka::{Delivery, Error, Handle, Message, PublishedSeq, PublishedSeqStatus};
 use parking_lot::Mutex;
 use tokio::sync::watch;

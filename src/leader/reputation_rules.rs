@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use ciro_consensus as consensus;
-use ciro_domain::reputation::Rules;
+use ciro_domain::workers::reputation::Rules;
 use ciro_domain::{Command, State};
 use tracing::info;
 

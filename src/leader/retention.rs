@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use ciro_consensus as consensus;
-use ciro_domain::archive::Retain;
+use ciro_domain::state::archive::Retain;
 use ciro_domain::{Applied, Command, State, Timestamp};
 use tracing::info;
 
@@ -131,8 +131,9 @@ impl PeriodicDuty for RetentionDuty {
 mod tests {
     use ciro_domain::apply::Position;
     use ciro_domain::command::Submit;
-    use ciro_domain::job::Source;
-    use ciro_domain::{Digest, JobId, LogEntry, fixtures};
+    use ciro_domain::jobs::job::Source;
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{Digest, JobId, LogEntry};
 
     use super::*;
 

@@ -70,8 +70,8 @@ use ciro_base::clock::Backoff;
 use ciro_base::telemetry::alarms::Alarm;
 use ciro_chain::{self as chain, ContractVersion, Options, gas};
 use ciro_domain::State;
-use ciro_domain::chain::{Call, ChainCommand, ChainState};
 use ciro_domain::journal::Sink;
+use ciro_domain::money::chain::{Call, ChainCommand, ChainState};
 use tracing::debug;
 
 use super::chain_error::Error;

@@ -1,4 +1,4 @@
-//! Reads the [vault](ciro_domain::vault), and logs what has changed. `settle` sends the totals.
+//! Reads the [vault](ciro_domain::money::vault), and logs what has changed. `settle` sends the totals.
 //!
 //! The duty reads the contract's state in the newest closed block, and not its events. So it needs no cursor, and a
 //! reorganisation or a restore is a change like any other. One request tells whether anything has changed.
@@ -9,9 +9,10 @@ use ciro_base::clock::{self, Backoff};
 use ciro_base::telemetry::alarms::{Alarm, AlarmKind};
 use ciro_chain::vault::Summary;
 use ciro_chain::{self as chain, Handle, VaultOptions};
-use ciro_domain::chain::{Block, Felt};
-use ciro_domain::feature_level::{BILLS, needs};
-use ciro_domain::vault::{Contents, Terms, VaultCommand, VaultId};
+use ciro_domain::basics::feature_level::{BILLS, needs};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::Block;
+use ciro_domain::money::vault::{Contents, Terms, VaultCommand, VaultId};
 use ciro_domain::{Command, State};
 use tracing::{debug, info};
 

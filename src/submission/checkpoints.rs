@@ -1,10 +1,10 @@
-//! Validation of the fields for [checkpoints](ciro_domain::checkpoints).
+//! Validation of the fields for [checkpoints](ciro_domain::jobs::checkpoints).
 
-use ciro_domain::checkpoints::GRACE_MAX_SECS;
-use ciro_domain::extension::JobExtension;
 use ciro_domain::files::FileRef;
-use ciro_domain::job::TIMEOUT_MAX_SECS;
-use ciro_domain::project_run::{COMMAND_MAX, Labels};
+use ciro_domain::jobs::checkpoints::GRACE_MAX_SECS;
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::TIMEOUT_MAX_SECS;
+use ciro_domain::jobs::project_run::{COMMAND_MAX, Labels};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -6,9 +6,9 @@
 //! Deliberately absent: rules that compare two values, such as `price_escalation.start` with `max_price`, and rules
 //! that depend on the node's configuration, such as those of [`crate::settlement`].
 
-use ciro_domain::check::CLAIMED;
-use ciro_domain::container::full_image_name;
-use ciro_domain::models;
+use ciro_domain::jobs::container::full_image_name;
+use ciro_domain::jobs::models;
+use ciro_domain::trust::check::CLAIMED;
 
 use super::model::MODEL_RULE;
 use super::{CheckDto, FieldError, Submission, invalid};

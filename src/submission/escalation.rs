@@ -1,7 +1,7 @@
 //! Price escalation in submissions and in answers.
 
 use ciro_domain::Price;
-use ciro_domain::price_limit::{EVERY_MAX_SECS, Escalation};
+use ciro_domain::market::price_limit::{EVERY_MAX_SECS, Escalation};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

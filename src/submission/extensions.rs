@@ -1,9 +1,9 @@
-//! The fields of a submission that are stored as [extensions](ciro_domain::extension), and need a feature level.
+//! The fields of a submission that are stored as [extensions](ciro_domain::jobs::extension), and need a feature level.
 
 use ciro_domain::JobSpec;
-use ciro_domain::disconnect_grace::GRACE_MAX_SECS;
-use ciro_domain::extension::{Extension, JobExtension};
-use ciro_domain::price_limit::FACTORS_PERMILLE;
+use ciro_domain::jobs::disconnect_grace::GRACE_MAX_SECS;
+use ciro_domain::jobs::extension::{Extension, JobExtension};
+use ciro_domain::market::price_limit::FACTORS_PERMILLE;
 
 use super::json_format::fraction;
 use super::labels::label;
@@ -33,7 +33,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let stages = submission.stages.as_deref().filter(|all| !all.is_empty());
     let stages = stages.map(|all| super::stages::checked(all).map(JobExtension::Stages));
     let warm = submission.keep_warm_secs.map(|secs| {
-        let secs = integer("keep_warm_secs", Some(secs), 1..=ciro_domain::keep_warm::SECS_MAX.into(), 0)?;
+        let secs = integer("keep_warm_secs", Some(secs), 1..=ciro_domain::jobs::keep_warm::SECS_MAX.into(), 0)?;
         Ok(JobExtension::KeepWarmSecs(small(secs)))
     });
 

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::secret::Secret;
-use ciro_domain::extension::JobExtension;
 use ciro_domain::files::shared;
 use ciro_domain::files::{ATTACHMENTS_MAX, Attachment, ENV_BYTES, FileRef, is_attachment_name, is_variable_name};
 use ciro_domain::files::{PROJECT, URI};
+use ciro_domain::jobs::extension::JobExtension;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -3,11 +3,11 @@
 //! Stored jobs keep their fingerprints, so names and order of the fields here never change. Extensions are left out
 //! while there are none.
 
-use ciro_domain::chain::SettlementTerms;
-use ciro_domain::extension::JobExtension;
-use ciro_domain::job::{Input, Requirements, Retry};
-use ciro_domain::price_limit::Escalation;
-use ciro_domain::score::{Policy, Weights};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::{Input, Requirements, Retry};
+use ciro_domain::market::price_limit::Escalation;
+use ciro_domain::market::score::{Policy, Weights};
+use ciro_domain::money::chain::SettlementTerms;
 use ciro_domain::{Digest, Price, Timestamp};
 use serde::Serialize;
 

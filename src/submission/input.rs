@@ -1,6 +1,6 @@
 //! Validation of an input that is given by reference.
 
-use ciro_domain::job::Input;
+use ciro_domain::jobs::job::Input;
 use ciro_domain::{Digest, files};
 use reqwest::Url;
 use serde::{Deserialize, Serialize};

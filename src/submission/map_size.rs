@@ -1,6 +1,6 @@
 //! Validation of the [size of a map](MapSize).
 
-use ciro_domain::calls::MapSize;
+use ciro_domain::jobs::calls::MapSize;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

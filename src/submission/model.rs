@@ -1,8 +1,8 @@
 //! The fields of a request to a model.
 
-use ciro_domain::extension::JobExtension;
-use ciro_domain::models::{self, ModelLimits, ModelPath, ModelRequest, QUEUE_MAX_SECS, QUEUE_SECS};
-use ciro_domain::tokens::Tokens;
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::models::{self, ModelLimits, ModelPath, ModelRequest, QUEUE_MAX_SECS, QUEUE_SECS};
+use ciro_domain::money::model_tokens::Tokens;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -9,18 +9,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_domain::chain::SettlementTerms;
-use ciro_domain::check::{Check, Judge};
-use ciro_domain::container::{Container, ImageOptions};
-use ciro_domain::dependencies::{INPUT_URI, OutputsOf};
-use ciro_domain::extension::JobExtension;
 use ciro_domain::files::{Attachment, FileRef};
-use ciro_domain::job::{Input, Requirements, Retry};
-use ciro_domain::models::ModelRequest;
-use ciro_domain::price_limit::Escalation;
-use ciro_domain::resources::Resources;
-use ciro_domain::score::Weights;
+use ciro_domain::jobs::container::{Container, ImageOptions};
+use ciro_domain::jobs::dependencies::{INPUT_URI, OutputsOf};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::{Input, Requirements, Retry};
+use ciro_domain::jobs::models::ModelRequest;
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::market::price_limit::Escalation;
+use ciro_domain::market::score::Weights;
+use ciro_domain::money::chain::SettlementTerms;
 use ciro_domain::trust::WorkerChoice;
+use ciro_domain::trust::check::{Check, Judge};
 use ciro_domain::{JobId, JobSpec};
 use serde::Serializer;
 use serde_json::Value;
@@ -151,7 +151,7 @@ impl Submission {
         }
     }
 
-    fn add_cuda(&mut self, needs: ciro_domain::cuda::CudaNeeds) {
+    fn add_cuda(&mut self, needs: ciro_domain::jobs::cuda::CudaNeeds) {
         let resources = self.resources.get_or_insert_default();
         resources.min_cuda = needs.cuda.map(|version| version.to_string());
         resources.min_compute_capability = needs.compute_capability.map(|version| version.to_string());

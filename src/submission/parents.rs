@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use ciro_domain::Digest;
 use ciro_domain::JobId;
-use ciro_domain::dependencies::INPUT_URI;
-use ciro_domain::dependencies::{OutputsOf, PARENTS_MAX};
-use ciro_domain::extension::JobExtension;
-use ciro_domain::job::Input;
+use ciro_domain::jobs::dependencies::INPUT_URI;
+use ciro_domain::jobs::dependencies::{OutputsOf, PARENTS_MAX};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::Input;
 
 use super::{AttachmentDto, FieldError, Submission, invalid};
 

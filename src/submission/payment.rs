@@ -4,7 +4,7 @@
 
 use ciro_domain::JobSpec;
 use ciro_domain::access::Accounts;
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 
 use super::{ErrorKind, FieldError};
 
@@ -48,8 +48,8 @@ fn charged(spec: &JobSpec, cluster: Option<Felt>) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::chain::{Confirmation, Policy, SettlementTerms};
-    use ciro_domain::fixtures;
+    use ciro_domain::money::chain::{Confirmation, Policy, SettlementTerms};
+    use ciro_domain::testing::fixtures;
 
     use super::*;
 

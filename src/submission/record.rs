@@ -13,7 +13,7 @@
 
 use ciro_base::wire::proto::kafka::v1 as proto;
 use ciro_domain::JobId;
-use ciro_domain::kafka::Header;
+use ciro_domain::journal::kafka::Header;
 use prost::Message as _;
 
 use super::rejected::code;

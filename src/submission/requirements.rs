@@ -1,6 +1,6 @@
 //! The requirements of a submission and its rules for retries, as clients write them.
 
-use ciro_domain::job::{Requirements, Retry};
+use ciro_domain::jobs::job::{Requirements, Retry};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -1,9 +1,9 @@
 //! Validation of the resources that a job reserves, and of its container.
 
-use ciro_domain::container::{ARGS_BYTES, ARGS_MAX, Container, ImageOptions, NAME_MAX, full_image_name};
-use ciro_domain::cuda::CudaNeeds;
-use ciro_domain::extension::JobExtension;
-use ciro_domain::resources::Resources;
+use ciro_domain::jobs::container::{ARGS_BYTES, ARGS_MAX, Container, ImageOptions, NAME_MAX, full_image_name};
+use ciro_domain::jobs::cuda::CudaNeeds;
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::resources::Resources;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

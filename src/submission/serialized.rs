@@ -83,7 +83,7 @@ fn is_text(value: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use ciro_base::wire::proto::kafka::v1 as proto;
-    use ciro_domain::kafka::Header;
+    use ciro_domain::journal::kafka::Header;
     use prost::Message as _;
 
     use super::super::record::{Parts, from_record};

@@ -5,7 +5,8 @@
 
 use std::fmt;
 
-use ciro_domain::chain::{Confirmation, Felt, Policy, SettlementTerms};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Confirmation, Policy, SettlementTerms};
 use ciro_domain::{JobSpec, Price};
 use serde::de::{self, Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize};

@@ -1,7 +1,7 @@
 //! The field `ssh` of a submission.
 
-use ciro_domain::extension::JobExtension;
-use ciro_domain::ssh::Ssh;
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::ssh::Ssh;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -1,6 +1,6 @@
-//! Validation of the [earlier stages](ciro_domain::batches::Stage) of a job or a batch.
+//! Validation of the [earlier stages](ciro_domain::jobs::batches::Stage) of a job or a batch.
 
-use ciro_domain::batches::{STAGES_MAX, Stage};
+use ciro_domain::jobs::batches::{STAGES_MAX, Stage};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -1,11 +1,12 @@
 //! Which submissions are accepted, and the messages for refused ones.
 
-use ciro_domain::chain;
-use ciro_domain::score::{Policy, Weights};
-use ciro_domain::{Digest, job::Input};
+use ciro_domain::Digest;
+use ciro_domain::jobs::job::Input;
+use ciro_domain::market::score::{Policy, Weights};
+use ciro_domain::money::chain;
 
 use super::*;
-use ciro_domain::job::{Requirements, Retry};
+use ciro_domain::jobs::job::{Requirements, Retry};
 
 fn check(body: &str) -> Result<ValidSubmission, Rejected> {
     Ok(Submission::from_json(body.as_bytes())?.check(16)?)

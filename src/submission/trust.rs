@@ -1,9 +1,9 @@
 //! The fields of a submission that choose workers, and that ask for checks.
 
 use ciro_domain::WorkerId;
-use ciro_domain::check::{Check, Judge};
-use ciro_domain::extension::JobExtension;
-use ciro_domain::job::{DAY_SECS, JobSpec};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::{DAY_SECS, JobSpec};
+use ciro_domain::trust::check::{Check, Judge};
 use ciro_domain::trust::{NAMED_MAX, WorkerChoice};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};

@@ -1,6 +1,6 @@
 //! The weights for comparing bids, as clients write them.
 
-use ciro_domain::score::{Policy, WEIGHT_MAX, Weights};
+use ciro_domain::market::score::{Policy, WEIGHT_MAX, Weights};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

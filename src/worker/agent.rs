@@ -22,7 +22,7 @@ use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Register, SharedKey};
 use ciro_base::{clock, telemetry, wire};
 use ciro_domain::PeerId;
-use ciro_domain::currency::Currency;
+use ciro_domain::money::currency::Currency;
 use ciro_mesh::pipe::Incoming;
 use ciro_mesh::{Gossip, Handle, Inbox, Lane, Request, Topic};
 use tokio::sync::{mpsc, watch};

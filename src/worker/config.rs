@@ -14,7 +14,7 @@ use toml::{Table, Value};
 
 use ciro_base::{operator_files, text_input};
 
-use ciro_domain::worker::Tee;
+use ciro_domain::workers::worker::Tee;
 pub use containers::Containers;
 pub use limits::{Inputs, Limits};
 pub use prices::{Amount, Prices};

@@ -22,11 +22,11 @@ use ciro_base::text_input::{bare, spellings};
 use ciro_base::{operator_files, wire};
 use ciro_domain::PeerId;
 use ciro_domain::access::WorkerInvitation;
-use ciro_domain::chain::Felt;
-use ciro_domain::extension::WorkerExtension;
+use ciro_domain::basics::felt::Felt;
 use ciro_domain::files;
-use ciro_domain::job::TIMEOUT_MAX_SECS;
-use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::job::TIMEOUT_MAX_SECS;
+use ciro_domain::workers::worker::{Capabilities, Location};
 use ciro_mesh::Host;
 
 use self::client_inputs::{client_code, extensions};
@@ -68,7 +68,7 @@ pub struct Settings {
     pub location: Location,
     pub terms: BTreeMap<String, JobTypeTerms>,
     /// By the keys of `server.prices`.
-    pub token_prices: BTreeMap<String, ciro_domain::tokens::TokenPrices>,
+    pub token_prices: BTreeMap<String, ciro_domain::money::model_tokens::TokenPrices>,
     pub price_list: PriceList,
     pub owner: owner::OwnerSettings,
     pub job_type_configs: BTreeMap<String, JobTypeConfig>,
@@ -122,7 +122,7 @@ impl Settings {
         let warnings =
             commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).chain(unpayable).collect();
         let price_list = PriceList::of(file);
-        let refusal = file.limits.refuse_checked.then_some(ciro_domain::check::NO_CHECKED_JOBS);
+        let refusal = file.limits.refuse_checked.then_some(ciro_domain::trust::check::NO_CHECKED_JOBS);
         let declared =
             [extensions(&job_type_configs, price_list.features().chain(refusal)), capabilities.extensions.clone()]
                 .concat();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
 use ciro_base::wire;
-use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::workers::worker::{Capabilities, Location};
 use ciro_domain::{Digest, PeerId, Price};
 use ciro_mesh as mesh;
 use tempfile::TempDir;

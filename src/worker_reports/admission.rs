@@ -16,9 +16,9 @@ use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_consensus::{self as consensus, Leadership};
 use ciro_domain::access::{Access, AccessCommand, AccessError, Holder, WorkerInvitation};
+use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::command::{Applied, Rejection, Reply};
-use ciro_domain::feature_level::ACCESS;
-use ciro_domain::reputation::is_banned;
+use ciro_domain::workers::reputation::is_banned;
 use ciro_domain::{Command, State, Timestamp, WorkerId};
 use ciro_mesh::Handle;
 use tracing::info;
@@ -164,7 +164,8 @@ fn removals(state: &State) -> Vec<Command> {
 mod tests {
     use ciro_domain::apply::Position;
     use ciro_domain::command::LogEntry;
-    use ciro_domain::{JobId, PeerId, Price, fixtures};
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{JobId, PeerId, Price};
 
     use super::*;
     use crate::refuse_unregistered;

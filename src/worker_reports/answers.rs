@@ -4,7 +4,7 @@
 
 use ciro_base::model::answer;
 use ciro_consensus as consensus;
-use ciro_domain::feature_level::Rule;
+use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::{Command, State};
 
 /// The commands for one report. The reply to the last one is the worker's.

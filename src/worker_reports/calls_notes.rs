@@ -1,11 +1,11 @@
-//! Passes on what a worker says about the [calls](ciro_domain::calls) in the results that it reports.
+//! Passes on what a worker says about the [calls](ciro_domain::jobs::calls) in the results that it reports.
 
 use std::collections::BTreeMap;
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{self as proto, report::Outcome};
 use ciro_consensus as consensus;
-use ciro_domain::calls::CallsNote;
+use ciro_domain::jobs::calls::CallsNote;
 use ciro_domain::{Command, JobId, State};
 
 /// By job and attempt, without those that say nothing.

@@ -26,10 +26,11 @@ use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
+use ciro_domain::basics::feature_level::{EXTENSIONS, MARKET};
+use ciro_domain::command::validate;
 use ciro_domain::command::{Applied, Complete, Fail, Rejection, Reply};
-use ciro_domain::feature_level::{EXTENSIONS, MARKET};
-use ciro_domain::worker::Liveness;
-use ciro_domain::{Command, Digest, State, WorkerId, validate};
+use ciro_domain::workers::worker::Liveness;
+use ciro_domain::{Command, Digest, State, WorkerId};
 use ciro_mesh as mesh;
 use precheck::ReportCheck;
 use proto::report::Outcome;
@@ -307,8 +308,8 @@ fn item(reply: &Reply) -> proto::ItemReply {
 mod tests {
     use ciro_base::wire::proto::job::v1 as proto_job;
     use ciro_domain::apply::Position;
+    use ciro_domain::basics::feature_level::{ACCESS, EXTENSIONS, FIRST};
     use ciro_domain::command::LogEntry;
-    use ciro_domain::feature_level::{ACCESS, EXTENSIONS, FIRST};
     use ciro_domain::{JobId, PeerId, Timestamp};
     use ciro_mesh::Identity;
 

@@ -93,9 +93,10 @@ fn check_attempt(state: &State, id: JobId, attempt: u32, worker: WorkerId) -> Re
 mod tests {
     use ciro_domain::apply::Position;
     use ciro_domain::command::{LogEntry, Submit};
-    use ciro_domain::job::Source;
-    use ciro_domain::worker::{Capabilities, Liveness};
-    use ciro_domain::{Digest, JobState, PeerId, Price, Timestamp, fixtures};
+    use ciro_domain::jobs::job::Source;
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::workers::worker::{Capabilities, Liveness};
+    use ciro_domain::{Digest, JobState, PeerId, Price, Timestamp};
 
     use super::*;
 

@@ -13,11 +13,11 @@ use ciro_base::soft_state::{Refused, UnplacedRounds};
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
-use ciro_domain::ends::{EndKey, Order};
-use ciro_domain::feature_level::MARKET;
-use ciro_domain::matching::obstacles;
-use ciro_domain::metering::HourlyPrices;
-use ciro_domain::worker::Liveness;
+use ciro_domain::basics::feature_level::MARKET;
+use ciro_domain::money::metering::HourlyPrices;
+use ciro_domain::state::ends::{EndKey, Order};
+use ciro_domain::workers::matching::obstacles;
+use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Job, Price, State, Worker, WorkerId};
 use tokio::sync::Mutex;
 

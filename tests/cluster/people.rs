@@ -185,7 +185,7 @@ async fn after_a_restore_each_lost_month_says_so_and_lost_earnings_can_be_paid()
     cluster.expect("payout end-warning", 0, "");
     assert!(!cluster.expect("payout list", 0, "1973").contains("warning"));
 
-    let first: ciro_domain::books::Month =
+    let first: ciro_domain::money::books::Month =
         cluster.read("/balance/statement?client=ben").await["first_month"].as_str().unwrap().parse().unwrap();
     for month in [first, first.next(), first.next().next()] {
         cluster.expect(&format!("balance statement ben --month {month}"), 0, "this month may lack entries");

@@ -6,7 +6,8 @@ mod under_way;
 
 use std::path::{Path, PathBuf};
 
-use ciro_domain::{Digest, feature_level};
+use ciro_domain::Digest;
+use ciro_domain::basics::feature_level;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 

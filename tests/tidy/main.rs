@@ -248,11 +248,11 @@ fn impure_names_in_the_domain_are_found() {
         "use std::{fmt, thread::{self}};",
         "mod tests { fn f() { rand::random() } } fn g() { std::process::abort() }",
     ] {
-        assert!(says("src/domain/job.rs", body).contains("`domain` is pure"), "{body}");
+        assert!(says("src/domain/jobs/job.rs", body).contains("`domain` is pure"), "{body}");
     }
     for (name, body) in [
-        ("src/domain/job.rs", "use std::{collections::BTreeMap, fmt}; // not a HashMap, no rand::random()"),
-        ("src/domain/job.rs", "#[cfg(test)] mod tests { fn f() -> u64 { rand::random() } }"),
+        ("src/domain/jobs/job.rs", "use std::{collections::BTreeMap, fmt}; // not a HashMap, no rand::random()"),
+        ("src/domain/jobs/job.rs", "#[cfg(test)] mod tests { fn f() -> u64 { rand::random() } }"),
         ("src/domain/tests/golden.rs", "fn f() { std::fs::read(\"x\"); }"),
         ("src/leader/lib.rs", "fn f() -> u64 { rand::random() }"),
     ] {

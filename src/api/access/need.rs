@@ -2,7 +2,7 @@
 
 use ciro_domain::Timestamp;
 use ciro_domain::access::{Access, AccessError, ClientId, Identity, Right, Rights};
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
 
 /// The right that a route needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use ciro_domain::access::{Accounts, Right, Token};
-use ciro_domain::chain::Felt;
-use ciro_domain::job::Source;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::jobs::job::Source;
 use ciro_domain::{Job, JobSpec};
 use ciro_submission::{FieldError, payment};
 

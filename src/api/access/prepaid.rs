@@ -1,4 +1,4 @@
-//! Marks the jobs of a prepaid token, so that its client's [balance](ciro_domain::ledger) pays for them.
+//! Marks the jobs of a prepaid token, so that its client's [balance](ciro_domain::money::ledger) pays for them.
 
 use ciro_domain::access::ClientId;
 use ciro_domain::{JobSpec, Price};

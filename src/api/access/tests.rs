@@ -2,9 +2,10 @@
 
 use ciro_domain::access::{AccessCommand, AccessError, Caller, ClientId, Identity, Right, TokenId};
 use ciro_domain::apply::Position;
-use ciro_domain::feature_level::ACCESS;
-use ciro_domain::job::Source;
-use ciro_domain::{Command, LogEntry, PeerId, State, Timestamp, fixtures};
+use ciro_domain::basics::feature_level::ACCESS;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, LogEntry, PeerId, State, Timestamp};
 
 use super::need::{Need, Scope, decide};
 use super::{Authorized, Connection};

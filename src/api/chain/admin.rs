@@ -5,9 +5,10 @@
 
 use ciro_domain::Command;
 use ciro_domain::access::Right;
-use ciro_domain::chain::{ChainCommand, Felt, SettlementTarget};
+use ciro_domain::basics::felt::Felt;
 use ciro_domain::journal::Sink;
-use ciro_domain::vault::{VaultCommand, VaultId};
+use ciro_domain::money::chain::{ChainCommand, SettlementTarget};
+use ciro_domain::money::vault::{VaultCommand, VaultId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;

@@ -5,9 +5,10 @@
 
 use ciro_base::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
 use ciro_chain::State;
-use ciro_domain::chain::{SettlementTarget, U256};
-use ciro_domain::plural::{counted, counted_as};
-use ciro_domain::sink_backlog::NEAR_PERCENT;
+use ciro_domain::basics::felt::U256;
+use ciro_domain::basics::plural::{counted, counted_as};
+use ciro_domain::journal::sink_backlog::NEAR_PERCENT;
+use ciro_domain::money::chain::SettlementTarget;
 use ciro_domain::state::LIMITS;
 
 use super::summary::Summary;

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_chain::Options;
-use ciro_domain::chain::{ChainState, Felt, Landed, Settlement};
-use ciro_domain::job::Source;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::money::chain::{ChainState, Landed, Settlement};
 use ciro_domain::{JobId, State};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -1,7 +1,7 @@
 //! The chain's dead letters, the parked stages of jobs that can not be settled: list, show, retry and drop them.
 
 use ciro_domain::access::Right;
-use ciro_domain::chain::{Call, ChainCommand, ParkedStage};
+use ciro_domain::money::chain::{Call, ChainCommand, ParkedStage};
 use ciro_domain::{Command, State};
 use serde::Serialize;
 use utoipa::ToSchema;

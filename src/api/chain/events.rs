@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use ciro_chain::{Event, EventKind, worker_felt};
 use ciro_domain::access::Right;
-use ciro_domain::chain::{Felt, U256};
+use ciro_domain::basics::felt::{Felt, U256};
 use ciro_domain::{JobId, State, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;

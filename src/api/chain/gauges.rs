@@ -2,7 +2,7 @@
 
 use ciro_base::telemetry::{alarms, gauges};
 use ciro_chain as chain;
-use ciro_domain::chain::Totals;
+use ciro_domain::money::chain::Totals;
 
 use super::summary::Summary;
 

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use ciro_domain::chain::{Payment, StageToRetry, U256};
+use ciro_domain::basics::felt::U256;
+use ciro_domain::money::chain::{Payment, StageToRetry};
 use ciro_domain::{Job, State};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -3,7 +3,7 @@
 use ciro_chain::{self as chain, gas};
 use ciro_domain::State;
 use ciro_domain::access::Right;
-use ciro_domain::chain::SettlementTarget;
+use ciro_domain::money::chain::SettlementTarget;
 use ciro_domain::state::LIMITS;
 use ciro_submission::settlement::{NONE, POLICIES, confirmation_name};
 use serde::Serialize;

@@ -9,10 +9,10 @@
 
 use ciro_base::clock;
 use ciro_chain as chain;
-use ciro_domain::chain::{ESCROW_LOW, ParkedStage, SettlementTarget, Totals};
 use ciro_domain::journal::Sink;
-use ciro_domain::sink_backlog::Backlog;
-use ciro_domain::vault::{Figures, Standstill, Terms, VaultId};
+use ciro_domain::journal::sink_backlog::Backlog;
+use ciro_domain::money::chain::{ESCROW_LOW, ParkedStage, SettlementTarget, Totals};
+use ciro_domain::money::vault::{Figures, Standstill, Terms, VaultId};
 use ciro_domain::{JobState, Price, State, Timestamp};
 
 use crate::Context;

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use ciro_chain::{self as chain, ContractVersion, Event, EventKind, Options, Signer, Timing, View, worker_felt};
 use ciro_domain::apply::Position;
-use ciro_domain::chain::{
-    Block, Bounds, Call, ChainCommand, Confirmation, Felt, JobStage, Landed, Payment, Policy, SettlementTarget,
-    SettlementTerms, Stage, Transaction, U256,
-};
+use ciro_domain::basics::felt::{Felt, U256};
 use ciro_domain::command::{Reply, Submit};
-use ciro_domain::job::Source;
-use ciro_domain::sink_backlog::{Backlog, Limit};
-use ciro_domain::worker::Capabilities;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::journal::sink_backlog::{Backlog, Limit};
+use ciro_domain::money::chain::{
+    Block, Bounds, Call, ChainCommand, Confirmation, JobStage, Landed, Payment, Policy, SettlementTarget,
+    SettlementTerms, Stage, Transaction,
+};
+use ciro_domain::workers::worker::Capabilities;
 use ciro_domain::{Command, Digest, JobId, LogEntry, PeerId, Price, State, Timestamp};
 use ciro_submission::Submission;
 use serde_json::{Value, json};

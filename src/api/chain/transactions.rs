@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ciro_domain::access::Right;
-use ciro_domain::chain::{ChainState, FinishedTransaction, Landed, TrackedNonce};
+use ciro_domain::money::chain::{ChainState, FinishedTransaction, Landed, TrackedNonce};
 use ciro_domain::{JobId, State, Timestamp};
 use ciro_submission::settlement::confirmation_name;
 use serde::Serialize;

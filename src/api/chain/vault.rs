@@ -2,8 +2,8 @@
 
 use ciro_domain::Command;
 use ciro_domain::access::Right;
-use ciro_domain::chain::Felt;
-use ciro_domain::vault::{Figures, Standstill, VaultCommand, VaultId};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::vault::{Figures, Standstill, VaultCommand, VaultId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -151,7 +151,8 @@ pub fn stuck(summary: &Summary) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::{Price, State, Timestamp, fixtures};
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{Price, State, Timestamp};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Advice in the status of the chain. Unlike an alarm, it needs no action, and does not change the node's health.
 
 use ciro_chain::gas;
-use ciro_domain::currency::{self, Currency};
+use ciro_domain::money::currency::{self, Currency};
 use ciro_domain::{JobId, Price, State};
 
 use super::summary::Summary;

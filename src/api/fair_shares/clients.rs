@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use ciro_domain::State;
 use ciro_domain::access::ClientId;
-use ciro_domain::shares::{Holding, Limit, UNLIMITED};
+use ciro_domain::market::shares::{Holding, Limit, UNLIMITED};
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -2,8 +2,8 @@
 
 use ciro_domain::Command;
 use ciro_domain::access::{AccessCommand, ClientId};
-use ciro_domain::feature_level::{RUNS, needs};
-use ciro_domain::shares::{Limit, ShareCommand, UNLIMITED};
+use ciro_domain::basics::feature_level::{RUNS, needs};
+use ciro_domain::market::shares::{Limit, ShareCommand, UNLIMITED};
 use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

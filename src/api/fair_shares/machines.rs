@@ -5,8 +5,8 @@
 use std::cmp::Reverse;
 
 use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
-use ciro_domain::resources::Resources;
-use ciro_domain::worker::WorkerState;
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{State, Worker};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -2,9 +2,9 @@
 //!
 //! The order is that of the market, [`State::serving`]. A job that no online worker could run is ahead of nobody.
 
-use ciro_domain::matching::may_win;
-use ciro_domain::queue_position::{EXACT, QueuePosition};
-use ciro_domain::worker::Liveness;
+use ciro_domain::market::queue_position::{EXACT, QueuePosition};
+use ciro_domain::workers::matching::may_win;
+use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Job, State, Timestamp};
 
 /// Comparisons of a job with a worker. Beyond them, each job counts as one that some worker could run.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_domain::access::ClientId;
 use ciro_domain::files::{File, FileKey, Kind, Owner};
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
 use ciro_domain::{Digest, State};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ciro_domain::Digest;
 use ciro_domain::access::Right;
-use ciro_domain::feature_level::EXTENSIONS;
+use ciro_domain::basics::feature_level::EXTENSIONS;
 use ciro_domain::files::{FileKey, Kind};
 use ciro_files::Upload;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use ciro_consensus::Ends;
 use ciro_domain::Job;
 use ciro_domain::access::Right;
-use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::state::ends::{EndKey, Order};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;

@@ -3,7 +3,7 @@
 use ciro_database::{Count, CountQuery};
 use ciro_domain::Timestamp;
 use ciro_domain::access::Right;
-use ciro_domain::ends::EndKey;
+use ciro_domain::state::ends::EndKey;
 use ciro_submission::address;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use ciro_base::telemetry::alarms::{self, Check, DutyAlarm, Monitored, SystemAlarm};
 use ciro_base::telemetry::database::Gauges;
 use ciro_database::{self as database, Cluster, Error, ErrorKind, Source, View};
-use ciro_domain::plural::counted_as;
-use ciro_domain::sink_backlog::NEAR_PERCENT;
+use ciro_domain::basics::plural::counted_as;
+use ciro_domain::journal::sink_backlog::NEAR_PERCENT;
 use ciro_domain::{State, Timestamp};
 
 use crate::Context;

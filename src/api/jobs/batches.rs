@@ -1,12 +1,12 @@
-//! The routes for the [members of a batch](ciro_domain::batches): an update opens the list and sets it, and a reader
+//! The routes for the [members of a batch](ciro_domain::jobs::batches): an update opens the list and sets it, and a reader
 //! asks whether the batch is whole.
 
 use std::collections::BTreeSet;
 
 use ciro_consensus as consensus;
-use ciro_domain::batches::{self, BatchCommand, BatchKey, Entry, FORMER_MAX, List};
-use ciro_domain::feature_level::PEOPLE;
-use ciro_domain::job::Source;
+use ciro_domain::basics::feature_level::PEOPLE;
+use ciro_domain::jobs::batches::{self, BatchCommand, BatchKey, Entry, FORMER_MAX, List};
+use ciro_domain::jobs::job::Source;
 use ciro_domain::{Command, JobId, State};
 use ciro_submission::stages::{self, StageDto};
 use ciro_submission::{JOB_NAME_MAX, RAISE_LEVEL, invalid};

@@ -1,8 +1,8 @@
 //! The parts of a job's bill besides its total: the share of each worker, its tokens, its rounding, and time that was paid
 //! but not used.
 
-use ciro_domain::bill::{Basis, Line};
-use ciro_domain::run::Run;
+use ciro_domain::jobs::run::Run;
+use ciro_domain::money::bill::{Basis, Line};
 use ciro_domain::{Job, JobSpec, JobState, Price, State, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;

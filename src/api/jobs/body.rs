@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::JobSpec;
-use ciro_domain::archive::Archived;
-use ciro_domain::batches::Outdating;
-use ciro_domain::job::{Cause, Job, Source};
+use ciro_domain::jobs::batches::Outdating;
+use ciro_domain::jobs::job::{Cause, Job, Source};
+use ciro_domain::state::archive::Archived;
 use ciro_domain::{JobState, State, WorkerId};
 use ciro_submission::RunDto;
 use ciro_submission::escalation::EscalationBody;
@@ -394,7 +394,7 @@ impl JobBody {
             resumable: (!spec.is_resumable()).then_some(false),
             preemptible: spec.is_preemptible().then_some(true),
             run: spec.run_labels().map(RunDto::of),
-            ssh: spec.ssh().map(ciro_domain::ssh::Ssh::as_str),
+            ssh: spec.ssh().map(ciro_domain::jobs::ssh::Ssh::as_str),
             keep_warm_secs: spec.keep_warm_secs(),
             model: spec.model().map(|request| request.name.clone()),
             env: spec.env().cloned(),

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 pub use ask_leader::{QUESTIONS_MAX, answer};
 
 use ciro_domain::Job;
-use ciro_domain::callback::CallbackOutcome;
+use ciro_domain::jobs::callback::CallbackOutcome;
 
 use crate::{Api, json_format};
 

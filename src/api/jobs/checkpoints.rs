@@ -1,7 +1,7 @@
 //! A job's checkpoints, as the job shows them.
 
 use ciro_domain::Job;
-use ciro_domain::checkpoints::Checkpoint;
+use ciro_domain::jobs::checkpoints::Checkpoint;
 use serde::Serialize;
 use utoipa::ToSchema;
 

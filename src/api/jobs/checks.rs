@@ -1,9 +1,9 @@
 //! The check of a job, as clients see it. Nothing here shows a held output or its digest.
 
-use ciro_domain::check::{Checking, Judge, LotReport};
-use ciro_domain::feature_level::Rule;
-use ciro_domain::lots::{IDLE_MS, Lot, LotId, STUCK_MS};
-use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::basics::feature_level::Rule;
+use ciro_domain::basics::plural::{counted, counted_as};
+use ciro_domain::trust::check::{Checking, Judge, LotReport};
+use ciro_domain::trust::lots::{IDLE_MS, Lot, LotId, STUCK_MS};
 use ciro_domain::{Job, JobState, State};
 use ciro_submission::json_format::fraction;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ciro_domain::dependencies::Verdict;
+use ciro_domain::jobs::dependencies::Verdict;
 use ciro_domain::{JobId, JobState, State};
 
 use crate::Api;

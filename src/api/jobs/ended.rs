@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use ciro_consensus::{self as consensus, Ends};
 use ciro_database::{Connection, JobQuery};
-use ciro_domain::archive::Archived;
-use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::state::archive::Archived;
+use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{State, Timestamp};
 
 use super::body::{JobBody, JobList};

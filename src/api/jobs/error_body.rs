@@ -15,7 +15,7 @@ pub struct ErrorBody {
 }
 
 impl ErrorBody {
-    pub fn of(error: &ciro_domain::job::JobError) -> Self {
+    pub fn of(error: &ciro_domain::jobs::job::JobError) -> Self {
         Self { code: error.code.clone(), detail: error.detail.clone(), exit_code: error.exit_code() }
     }
 }

@@ -1,6 +1,6 @@
 //! The history of a job as clients see it.
 
-use ciro_domain::job::{Cause, Transition};
+use ciro_domain::jobs::job::{Cause, Transition};
 use ciro_submission::json_format;
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -6,7 +6,7 @@
 //! does not know.
 //!
 //! The work is bounded. At most [`WORKERS_MAX`](candidates::WORKERS_MAX) workers are described one by one. The position
-//! in the queue is exact up to [`EXACT`](ciro_domain::queue_position::EXACT), and a lower bound beyond it. The answer
+//! in the queue is exact up to [`EXACT`](ciro_domain::market::queue_position::EXACT), and a lower bound beyond it. The answer
 //! says what it left out. Only a [`JobView`] is taken under the state's lock, so the state is not copied for an answer.
 
 mod ask_leader;
@@ -41,11 +41,11 @@ use attempts::AttemptBody;
 use bids::{PriceBody, RoundBody};
 use candidates::{Candidates, RankedWorker, WorkerFit, live};
 use ciro_base::clock;
-use ciro_domain::job::Cause;
-use ciro_domain::phase::Phase;
-use ciro_domain::plural::counted;
-use ciro_domain::queue_position::QueuePosition;
-use ciro_domain::unplaced::UnplacedRound;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::jobs::job::Cause;
+use ciro_domain::jobs::phase::Phase;
+use ciro_domain::market::queue_position::QueuePosition;
+use ciro_domain::market::unplaced::UnplacedRound;
 use ciro_domain::{Digest, Job, JobId, JobState, State, Timestamp};
 use ciro_submission::named_module;
 use occupancy::Occupancy;
@@ -219,7 +219,7 @@ struct JobView {
     /// See [`checks::awaited`] and [`checks::note`].
     awaited_check: Option<String>,
     trust_note: Option<String>,
-    places: ciro_domain::lots::Places,
+    places: ciro_domain::trust::lots::Places,
     applied: u64,
     now: Timestamp,
 }

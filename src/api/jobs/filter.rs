@@ -6,10 +6,10 @@ use std::ops::Range;
 use ciro_base::clock;
 use ciro_database::JobQuery;
 use ciro_domain::access::ClientId;
-use ciro_domain::archive::Archived;
-use ciro_domain::batches::{Batches, Outdating};
-use ciro_domain::ends::EndKey;
-use ciro_domain::job::Source;
+use ciro_domain::jobs::batches::{Batches, Outdating};
+use ciro_domain::jobs::job::Source;
+use ciro_domain::state::archive::Archived;
+use ciro_domain::state::ends::EndKey;
 use ciro_domain::{Job, JobId, JobState, State, Timestamp, WorkerId};
 use ciro_submission::address;
 
@@ -242,8 +242,9 @@ fn runs_on(job: &Job, worker: WorkerId) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::PeerId;
     use ciro_domain::access::ClientId;
-    use ciro_domain::{PeerId, fixtures};
+    use ciro_domain::testing::fixtures;
 
     use super::*;
 

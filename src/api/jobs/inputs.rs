@@ -1,9 +1,9 @@
 //! A job's input, attachments, container, resources and retries, as jobs and receipts show them.
 
 use ciro_domain::JobSpec;
-use ciro_domain::container::Container;
 use ciro_domain::files::Attachment;
-use ciro_domain::resources::Resources;
+use ciro_domain::jobs::container::Container;
+use ciro_domain::jobs::resources::Resources;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -141,13 +141,13 @@ pub struct RetryBody {
 }
 
 impl InputBody {
-    pub fn of(input: &ciro_domain::job::Input) -> Self {
+    pub fn of(input: &ciro_domain::jobs::job::Input) -> Self {
         Self { sha256: input.sha256.to_string(), size: input.size, uri: input.uri.as_deref().map(without_query) }
     }
 }
 
 impl RetryBody {
-    pub fn of(retry: &ciro_domain::job::Retry, exit_is_final: bool) -> Self {
+    pub fn of(retry: &ciro_domain::jobs::job::Retry, exit_is_final: bool) -> Self {
         Self {
             exit_is_final: exit_is_final.then_some(true),
             max_attempts: retry.max_attempts,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ciro_domain::ends::Order;
+use ciro_domain::state::ends::Order;
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 

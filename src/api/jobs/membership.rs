@@ -1,7 +1,7 @@
 //! The place of each job in its batch, as a list with one tag shows it.
 
 use ciro_consensus as consensus;
-use ciro_domain::batches::{Outdated, Outdating, Place};
+use ciro_domain::jobs::batches::{Outdated, Outdating, Place};
 use ciro_domain::{Job, JobState, State};
 use ciro_submission::stages::StageDto;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use ciro_domain::ends::Order;
+use ciro_domain::state::ends::Order;
 use ciro_domain::{Job, State};
 
 use super::body::JobBody;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use ciro_base::clock;
 use ciro_domain::access::Right;
 use ciro_domain::command::Command;
-use ciro_domain::models::ModelPath;
+use ciro_domain::jobs::models::ModelPath;
 use serde_json::json;
 use tokio::sync::oneshot;
 use warp::reply::Response;

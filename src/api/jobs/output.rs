@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ciro_domain::files::{File, FileKey, FileRef, Owner};
-use ciro_domain::job::Outcome;
-use ciro_domain::run::Run;
-use ciro_domain::worker::Liveness;
+use ciro_domain::jobs::job::Outcome;
+use ciro_domain::jobs::run::Run;
+use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::fetch;
 use futures::{StreamExt, stream};

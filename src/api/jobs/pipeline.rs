@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_domain::dependencies::PARENT_FAILED;
+use ciro_domain::jobs::dependencies::PARENT_FAILED;
 use ciro_domain::{Job, JobId, JobState, State};
 use serde::Serialize;
 use utoipa::ToSchema;

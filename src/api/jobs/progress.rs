@@ -4,7 +4,7 @@
 //! progress of the current attempt is shown.
 
 use ciro_base::soft_state::{Heartbeats, Progress};
-use ciro_domain::run::Run;
+use ciro_domain::jobs::run::Run;
 use ciro_domain::{Job, JobId};
 use serde::Serialize;
 

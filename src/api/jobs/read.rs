@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_consensus as consensus;
-use ciro_domain::job::{Outcome, Source};
+use ciro_domain::jobs::job::{Outcome, Source};
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 

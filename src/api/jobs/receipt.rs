@@ -9,9 +9,9 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::bill::{Basis, Bill, Line};
-use ciro_domain::job::Outcome;
-use ciro_domain::run::Run;
+use ciro_domain::jobs::job::Outcome;
+use ciro_domain::jobs::run::Run;
+use ciro_domain::money::bill::{Basis, Bill, Line};
 use ciro_domain::{Job, State};
 use ciro_mesh::Identity;
 use ciro_submission::escalation::EscalationBody;

@@ -1,7 +1,7 @@
 //! Results as clients see them.
 
 use ciro_domain::State;
-use ciro_domain::job::{Job, Outcome};
+use ciro_domain::jobs::job::{Job, Outcome};
 use serde::Serialize;
 use utoipa::ToSchema;
 

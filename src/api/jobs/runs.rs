@@ -1,8 +1,8 @@
 //! The parallel runs of one job, as clients see them.
 
 use ciro_domain::Job;
-use ciro_domain::phase::RunPhase;
-use ciro_domain::run::{Run, Vote};
+use ciro_domain::jobs::phase::RunPhase;
+use ciro_domain::jobs::run::{Run, Vote};
 use serde::Serialize;
 use utoipa::ToSchema;
 

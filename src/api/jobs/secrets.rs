@@ -2,9 +2,9 @@
 
 use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::{Secrets, Variable};
-use ciro_domain::extension::JobExtension;
 use ciro_domain::files::{FileError, Owner};
-use ciro_domain::job::Source;
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::Source;
 use ciro_submission::ValidSubmission;
 
 use crate::Api;

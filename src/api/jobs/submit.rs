@@ -5,7 +5,7 @@ use ciro_base::{clock, telemetry};
 use ciro_consensus::{self as consensus, RealTime};
 use ciro_domain::access::{ClientId, Right};
 use ciro_domain::command::{Rejection, Reply, Submit};
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
 use ciro_domain::{Applied, Command, JobId, State, Timestamp};
 use ciro_submission::{FieldError, Submission, SubmissionLimits, ValidSubmission, check_level};
 use warp::http::HeaderValue;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::batches::{Outdating, Place};
-use ciro_domain::ends::{EndKey, Order};
-use ciro_domain::job::Source;
+use ciro_domain::jobs::batches::{Outdating, Place};
+use ciro_domain::jobs::job::Source;
+use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{Job, JobState, Price, State, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;

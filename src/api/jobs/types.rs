@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
 use ciro_base::wire::proto::mesh::v1::{Returns, TypeTerms};
 use ciro_domain::State;
-use ciro_domain::worker::{Capabilities, Worker, WorkerState};
+use ciro_domain::workers::worker::{Capabilities, Worker, WorkerState};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;

@@ -2,7 +2,7 @@
 //! jobs, and later ones set [the members](super::batches).
 
 use ciro_domain::access::Right;
-use ciro_domain::feature_level::OFFERS;
+use ciro_domain::basics::feature_level::OFFERS;
 use ciro_domain::files::URI;
 use ciro_domain::{Command, Job, JobId, JobSpec, JobState};
 use ciro_submission::{Submission, ValidSubmission};

@@ -6,7 +6,7 @@
 use ciro_domain::Command;
 use ciro_domain::access::Right;
 use ciro_domain::journal::Sink;
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;

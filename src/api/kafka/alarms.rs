@@ -4,8 +4,8 @@
 //! The codes are labels in `/metrics`, and `docs/operations/monitoring.md` has a line for each (a test checks that).
 
 use ciro_base::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
-use ciro_domain::plural::counted_as;
-use ciro_domain::sink_backlog::NEAR_PERCENT;
+use ciro_domain::basics::plural::counted_as;
+use ciro_domain::journal::sink_backlog::NEAR_PERCENT;
 use ciro_domain::state::LIMITS;
 
 use super::summary::Summary;

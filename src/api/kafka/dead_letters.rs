@@ -2,7 +2,7 @@
 
 use ciro_domain::access::Right;
 use ciro_domain::journal::Sink;
-use ciro_domain::kafka::{Header, QueuedDeadLetter};
+use ciro_domain::journal::kafka::{Header, QueuedDeadLetter};
 use ciro_domain::{Command, State};
 use serde::Serialize;
 use utoipa::ToSchema;

@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use ciro_base::telemetry::alarms::DutyAlarm;
 use ciro_base::telemetry::topic_rates::Traffic;
 use ciro_domain::journal::Sink;
-use ciro_domain::kafka::{Intake, OutputTopic, Partition};
-use ciro_domain::sink_backlog::Backlog;
+use ciro_domain::journal::kafka::{Intake, OutputTopic, Partition};
+use ciro_domain::journal::sink_backlog::Backlog;
 use ciro_domain::{State, Timestamp};
 use ciro_kafka::{self as kafka, Topics};
 

@@ -2,11 +2,11 @@
 
 use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, ClientId};
-use ciro_domain::books::{BalanceChange, BooksCommand};
-use ciro_domain::feature_level::{PEOPLE, Rule};
-use ciro_domain::job::Source;
-use ciro_domain::ledger::Balance;
-use ciro_domain::vault::{OnChain, Vault};
+use ciro_domain::basics::feature_level::{PEOPLE, Rule};
+use ciro_domain::jobs::job::Source;
+use ciro_domain::money::books::{BalanceChange, BooksCommand};
+use ciro_domain::money::ledger::Balance;
+use ciro_domain::money::vault::{OnChain, Vault};
 use ciro_domain::{Command, Digest, Price, State, Timestamp};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,9 +1,9 @@
 //! `/balances/bind` and `/balances/unbind`: whether a client's balance pays for the jobs of all its tokens.
 
 use ciro_domain::access::AccessCommand;
-use ciro_domain::books::{BalanceChange, BooksCommand};
-use ciro_domain::feature_level::{PEOPLE, Rule, needs};
-use ciro_domain::ledger::{Binding, PrepaidToken};
+use ciro_domain::basics::feature_level::{PEOPLE, Rule, needs};
+use ciro_domain::money::books::{BalanceChange, BooksCommand};
+use ciro_domain::money::ledger::{Binding, PrepaidToken};
 use ciro_domain::{Command, Digest, Price, State};
 use serde::Deserialize;
 use utoipa::ToSchema;

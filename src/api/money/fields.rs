@@ -1,6 +1,6 @@
 //! Fields that several requests about money have, and their checks.
 
-use ciro_domain::books::{Month, NOTE_MAX, is_note};
+use ciro_domain::money::books::{Month, NOTE_MAX, is_note};
 use ciro_domain::{Price, State, Timestamp};
 use ciro_submission::invalid;
 

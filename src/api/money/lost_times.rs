@@ -1,8 +1,8 @@
 //! The warnings of statements, balances and payouts that a restore may have left incomplete.
 
 use ciro_domain::State;
-use ciro_domain::books::Month;
-use ciro_domain::books::repairs::LostTime;
+use ciro_domain::money::books::Month;
+use ciro_domain::money::books::repairs::LostTime;
 
 use crate::json_format::time;
 

@@ -2,8 +2,8 @@
 
 use ciro_base::clock;
 use ciro_domain::access::Right;
-use ciro_domain::books::payouts::{Earned, NO_WORKER, NewPayment, Payee, Payment, PaymentId};
-use ciro_domain::books::{BooksCommand, Month};
+use ciro_domain::money::books::payouts::{Earned, NO_WORKER, NewPayment, Payee, Payment, PaymentId};
+use ciro_domain::money::books::{BooksCommand, Month};
 use ciro_domain::{Price, State};
 use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, Right};
-use ciro_domain::books::payouts::PaymentId;
-use ciro_domain::books::repairs::{Correction, Repair};
+use ciro_domain::money::books::payouts::PaymentId;
+use ciro_domain::money::books::repairs::{Correction, Repair};
 use ciro_domain::{Command, Timestamp};
 use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};

@@ -1,9 +1,9 @@
-//! `/balance/statement`: one month of a client's balance, from the [books](ciro_domain::books).
+//! `/balance/statement`: one month of a client's balance, from the [books](ciro_domain::money::books).
 
 use ciro_domain::access::ClientId;
-use ciro_domain::books::Month;
-use ciro_domain::books::statements::{Cause, Entry, Kind as EntryKind};
-use ciro_domain::currency::Currency;
+use ciro_domain::money::books::Month;
+use ciro_domain::money::books::statements::{Cause, Entry, Kind as EntryKind};
+use ciro_domain::money::currency::Currency;
 use ciro_domain::{State, Timestamp};
 use ciro_submission::invalid;
 use serde::Serialize;

@@ -1,8 +1,8 @@
 //! `/balances/unit`: the currency of a cluster without a chain. It only labels the stored numbers.
 
 use ciro_domain::access::AccessError;
-use ciro_domain::books::{BooksCommand, is_chain_token};
-use ciro_domain::currency::{Currency, USUAL_DECIMALS};
+use ciro_domain::money::books::{BooksCommand, is_chain_token};
+use ciro_domain::money::currency::{Currency, USUAL_DECIMALS};
 use ciro_domain::{Rejection, State};
 use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-// Amounts in the payment token or the operator's unit, such as "0.138 STRK". The rules are those of domain/currency.rs.
+// Amounts in the payment token or the operator's unit, such as "0.138 STRK". The rules are those of domain/money/currency.rs.
 
 import { count } from "./format.js";
 

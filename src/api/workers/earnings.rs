@@ -1,8 +1,8 @@
 //! `GET /workers/{id}/earnings`: the amounts of a worker's jobs in memory, and the totals of its key.
 
 use ciro_domain::access::Right;
-use ciro_domain::accounts::Account;
-use ciro_domain::feature_level::MARKET;
+use ciro_domain::basics::feature_level::MARKET;
+use ciro_domain::money::earnings::Account;
 use ciro_domain::{State, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;

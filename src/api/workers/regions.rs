@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use ciro_domain::worker::WorkerState;
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Digest, State, Worker};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -75,7 +75,7 @@ pub fn sort_key(worker: &Worker, by_region: bool) -> [u8; SORT_KEY_BYTES] {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::worker::{Capabilities, Liveness, Location};
+    use ciro_domain::workers::worker::{Capabilities, Liveness, Location};
     use ciro_domain::{Command, LogEntry, PeerId, Timestamp};
 
     use super::*;

@@ -1,6 +1,6 @@
 //! What a worker declares about itself, and its validation.
 
-use ciro_domain::worker::{Capabilities, Location, Tee};
+use ciro_domain::workers::worker::{Capabilities, Location, Tee};
 use ciro_domain::{Command, WorkerId};
 use ciro_submission::{ErrorKind, FieldError, NAME, integer, invalid, names, names_schema, number, small};
 use serde::Deserialize;

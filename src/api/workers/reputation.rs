@@ -1,8 +1,8 @@
 //! A worker's reputation as the API shows it, with its last changes and the rules.
 
 use ciro_domain::Worker;
-use ciro_domain::reputation::{Change, Fact, Rules};
-use ciro_domain::worker::REPUTATION_START;
+use ciro_domain::workers::reputation::{Change, Fact, Rules};
+use ciro_domain::workers::worker::REPUTATION_START;
 use serde::Serialize;
 use utoipa::ToSchema;
 

@@ -6,8 +6,8 @@
 use std::path::Path;
 
 use ciro_consensus::testing::cluster::{Cluster, LIMIT, job, submission};
-use ciro_domain::archive::Retain;
-use ciro_domain::feature_level::FIRST;
+use ciro_domain::basics::feature_level::FIRST;
+use ciro_domain::state::archive::Retain;
 use ciro_domain::{Command, JobState, Timestamp};
 use tokio_util::sync::CancellationToken;
 

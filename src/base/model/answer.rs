@@ -11,8 +11,8 @@
 
 use ciro_domain::Command;
 use ciro_domain::command::{Complete, Fail};
-use ciro_domain::models::{BAD_ANSWER, HTTP_STATUS};
-use ciro_domain::tokens::{BYTES_PER_TOKEN, Delivered, Usage};
+use ciro_domain::jobs::models::{BAD_ANSWER, HTTP_STATUS};
+use ciro_domain::money::model_tokens::{BYTES_PER_TOKEN, Delivered, Usage};
 
 use super::json::{self, Value};
 use super::refusal::ModelRequestRefusal;

@@ -5,7 +5,7 @@
 //! {"error": {"message": "too many requests"}}
 //! ```
 
-use ciro_domain::models::ANSWERED;
+use ciro_domain::jobs::models::ANSWERED;
 use serde_json::Value;
 
 /// Most bytes of a body that are reported, and that are read to find its error.

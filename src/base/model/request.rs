@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use ciro_domain::models::ModelPath;
-use ciro_domain::tokens::{IMAGE_TOKENS, OUTPUT_TOKENS, TEMPLATE_TOKENS, Tokens};
+use ciro_domain::jobs::models::ModelPath;
+use ciro_domain::money::model_tokens::{IMAGE_TOKENS, OUTPUT_TOKENS, TEMPLATE_TOKENS, Tokens};
 
 use super::json::{self, Value};
 

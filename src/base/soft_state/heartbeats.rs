@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ciro_domain::worker_health::HealthReport;
+use ciro_domain::workers::worker_health::HealthReport;
 use ciro_domain::{JobId, Timestamp, WorkerId};
 use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::matching::Class;
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::workers::matching::Class;
 use ciro_domain::{JobId, Timestamp, WorkerId};
 
 /// The market finds the reason of a waiting job again within 2 s, so an older one has ended.

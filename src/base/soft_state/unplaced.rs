@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ciro_domain::unplaced::UnplacedRound;
+use ciro_domain::market::unplaced::UnplacedRound;
 use ciro_domain::{JobId, WorkerId};
 use parking_lot::{Mutex, MutexGuard};
 

@@ -1,7 +1,7 @@
 //! Metrics of the clients' balances. They come from the state, so all nodes have the same.
 
 use ciro_domain::State;
-use ciro_domain::ledger::Balance;
+use ciro_domain::money::ledger::Balance;
 
 use super::metric::{Metric, Unit, Value};
 

@@ -1,8 +1,8 @@
 //! Metrics of trusted workers and of checked batches. They come from the state, so all nodes have the same.
 
 use ciro_domain::State;
-use ciro_domain::lots::{Count, Totals};
-use ciro_domain::worker::Liveness;
+use ciro_domain::trust::lots::{Count, Totals};
+use ciro_domain::workers::worker::Liveness;
 
 use super::metric::{Metric, Unit, Value};
 

@@ -137,7 +137,7 @@ pub struct Chain {
     pub parked: u64,
     /// Journal events that settlement has not looked at.
     pub unsettled: u64,
-    pub vault: Option<ciro_domain::vault::Figures>,
+    pub vault: Option<ciro_domain::money::vault::Figures>,
     pub epoch: u64,
     pub cursor: Option<u64>,
     /// All alarms, and whether each is raised.

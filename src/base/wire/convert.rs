@@ -1,12 +1,12 @@
 //! Conversions between protobuf messages and domain types.
 
 use bytes::Bytes;
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::job::Requirements;
-use ciro_domain::metering::HourlyPrices;
-use ciro_domain::models::{ModelDetails, ModelTerms, Models};
-use ciro_domain::tokens::TokenPrices;
-use ciro_domain::worker::{Capabilities, Location, Tee};
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::job::Requirements;
+use ciro_domain::jobs::models::{ModelDetails, ModelTerms, Models};
+use ciro_domain::money::metering::HourlyPrices;
+use ciro_domain::money::model_tokens::TokenPrices;
+use ciro_domain::workers::worker::{Capabilities, Location, Tee};
 use ciro_domain::{Digest, JobId, Price};
 
 use super::files::{accepted_from_proto, accepted_to_proto};

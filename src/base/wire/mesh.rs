@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ciro_domain::attempt_end::EARLY_MS;
-use ciro_domain::currency::Currency;
-use ciro_domain::feature_level::{BILLS, Rule};
-use ciro_domain::job::Source;
-use ciro_domain::tokens::Tokens;
-use ciro_domain::worker::Capabilities;
-use ciro_domain::{Digest, Job, JobId, PeerId, State, WorkerId, bid_proof};
+use ciro_domain::basics::feature_level::{BILLS, Rule};
+use ciro_domain::jobs::attempt_end::EARLY_MS;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::market::bid_proof;
+use ciro_domain::money::currency::Currency;
+use ciro_domain::money::model_tokens::Tokens;
+use ciro_domain::workers::worker::Capabilities;
+use ciro_domain::{Digest, Job, JobId, PeerId, State, WorkerId};
 use prost::Message;
 
 use super::convert::token_prices_to_proto;

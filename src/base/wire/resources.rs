@@ -1,8 +1,8 @@
 //! Conversions of a job's reserved resources and its container.
 
 use ciro_domain::JobSpec;
-use ciro_domain::container::{Container, ImageOptions};
-use ciro_domain::resources::Resources;
+use ciro_domain::jobs::container::{Container, ImageOptions};
+use ciro_domain::jobs::resources::Resources;
 
 use super::proto::job::v1 as proto;
 

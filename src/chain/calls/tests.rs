@@ -1,8 +1,8 @@
 //! Compares the calldata of every function with the contract's interface, felt by felt.
 
 use ciro_domain::PeerId;
-use ciro_domain::job::JobState;
-use ciro_domain::time::Timestamp;
+use ciro_domain::basics::time::Timestamp;
+use ciro_domain::jobs::job::JobState;
 
 use super::*;
 use crate::testing::sample_job;

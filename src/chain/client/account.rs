@@ -5,7 +5,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use ciro_domain::chain::{Bounds, Call, Felt};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Bounds, Call};
 use starknet_accounts::{Account, ExecutionEncoding, PreparedExecutionV3, SingleOwnerAccount};
 use starknet_core::crypto::{EcdsaSignError, Signature};
 use starknet_core::types::Felt as Theirs;

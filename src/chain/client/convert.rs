@@ -1,6 +1,7 @@
 //! Conversion between our types and those of the `starknet` crate.
 
-use ciro_domain::chain::{Call, Felt};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::Call;
 use starknet_core::types::{Call as StarknetCall, Felt as StarknetFelt};
 
 pub(super) fn to_starknet(felt: Felt) -> StarknetFelt {

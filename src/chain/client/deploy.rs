@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::clock;
-use ciro_domain::chain::{Call, Felt, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::Call;
 use serde_json::Value;
 use starknet_accounts::{Account as _, AccountError, AccountFactory, AccountFactoryError, OpenZeppelinAccountFactory};
 use starknet_core::types::contract::SierraClass;

@@ -1,6 +1,6 @@
 //! Converts errors of the `starknet` crate and of nodes into [`Error`].
 
-use ciro_domain::chain::REASON_MAX;
+use ciro_domain::money::chain::REASON_MAX;
 use starknet_core::types::{ContractExecutionError, StarknetError};
 use starknet_providers::ProviderError;
 use starknet_providers::jsonrpc::{JsonRpcClientError, JsonRpcError};

@@ -16,7 +16,7 @@ pub use super::account::Key;
 use super::convert::{from_starknet, to_starknet};
 use crate::{Error, Password, Signer};
 use ciro_base::operator_files;
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 
 /// The maximum size of a keystore, in bytes.
 const KEYSTORE_MAX: u64 = 64 << 10;

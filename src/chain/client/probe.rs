@@ -6,7 +6,8 @@
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
-use ciro_domain::chain::{Block, Felt};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::Block;
 use starknet_core::types::{BlockId, StarknetError};
 use starknet_providers::{Provider as _, ProviderError};
 use tracing::{info, warn};

@@ -1,8 +1,8 @@
 //! Read requests to the contract and its payment token.
 
 use ciro_domain::WorkerId;
-use ciro_domain::chain::{Felt, U256};
-use ciro_domain::currency::Currency;
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::currency::Currency;
 use starknet_core::types::{BlockId, FunctionCall, StarknetError};
 use starknet_providers::{Provider as _, ProviderError};
 

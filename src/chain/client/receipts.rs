@@ -1,7 +1,8 @@
 //! The outcome of transactions, and the contract's events.
 
 use ciro_domain::JobId;
-use ciro_domain::chain::{Block, Confirmation, Felt, Landed, Stage, Transaction, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::{Block, Confirmation, Landed, Stage, Transaction};
 use starknet_core::types::{
     BlockId, BlockTag, EmittedEvent, EventFilter, ExecutionResult, Felt as Theirs, InvokeTransactionReceipt,
     ReceiptBlock, StarknetError, TransactionFinalityStatus, TransactionReceipt, TransactionReceiptWithBlockInfo,

@@ -1,6 +1,6 @@
 //! Creates, estimates and sends transactions.
 
-use ciro_domain::chain::{Bounds, Call, JobStage, Transaction};
+use ciro_domain::money::chain::{Bounds, Call, JobStage, Transaction};
 use starknet_core::types::{BroadcastedInvokeTransactionV3, BroadcastedTransaction, FeeEstimate};
 use starknet_providers::Provider as _;
 

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use ciro_domain::Price;
 use ciro_domain::access::ClientId;
-use ciro_domain::chain::{Block, Felt};
-use ciro_domain::currency::Currency;
-use ciro_domain::vault::OnChain;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::Block;
+use ciro_domain::money::currency::Currency;
+use ciro_domain::money::vault::OnChain;
 use starknet_core::types::BlockId;
 
 use super::convert::to_starknet;

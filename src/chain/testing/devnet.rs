@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::chain::{Bounds, Call, Felt, JobStage, Landed, Stage, Transaction, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::{Bounds, Call, JobStage, Landed, Stage, Transaction};
 use ciro_domain::{JobId, PeerId, WorkerId};
 use serde_json::{Value, json};
 

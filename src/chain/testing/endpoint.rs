@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
 use ciro_base::test_http::{Connection, Listener, response};
-use ciro_domain::chain::{Confirmation, Felt};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::Confirmation;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 

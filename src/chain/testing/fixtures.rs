@@ -1,8 +1,9 @@
 //! A job for tests.
 
-use ciro_domain::chain::{Confirmation, Policy, SettlementTerms};
-use ciro_domain::job::{Input, Job, JobSpec, JobState, Source};
-use ciro_domain::{Digest, JobId, Price, Timestamp, fixtures};
+use ciro_domain::jobs::job::{Input, Job, JobSpec, JobState, Source};
+use ciro_domain::money::chain::{Confirmation, Policy, SettlementTerms};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Digest, JobId, Price, Timestamp};
 
 /// A pending job of `kind` `ai_inference` with a deadline in 2100.
 pub fn job(id: JobId) -> Job {

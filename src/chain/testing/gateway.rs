@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use ciro_base::tasks::Tasks;
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 use serde_json::{Value, json};
 
 use super::endpoint::{Answer, Endpoint, SEPOLIA, options};

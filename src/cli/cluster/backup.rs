@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ciro_backup::read::{Backup, read};
 use ciro_backup::{Error, format};
+use ciro_domain::basics::plural::counted;
 use ciro_domain::files::Usage;
-use ciro_domain::plural::counted;
 use ciro_submission::json_format::time;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;

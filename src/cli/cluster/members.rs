@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::text_input::parse_duration;
+use ciro_domain::basics::plural::counted_as;
 use ciro_domain::membership::tolerated_failures;
-use ciro_domain::plural::counted_as;
 use serde_json::{Value, json};
 
 use crate::Remote;

@@ -1,6 +1,6 @@
 //! `status` for people: what a node is and does, one line for each subject.
 
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
 use indicatif::HumanBytes;
 use serde_json::Value;
 

@@ -1,6 +1,6 @@
 //! `worker …`: list, show, drain and resume workers, and decide which may take part.
 
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
 use serde_json::Value;
 
 use crate::Remote;

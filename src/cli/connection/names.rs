@@ -2,7 +2,7 @@
 //!
 //! Commands that grant trust do not come here: anybody can make a key whose id ends like another one.
 
-use ciro_domain::books::payouts::Payee;
+use ciro_domain::money::books::payouts::Payee;
 use ciro_domain::{Digest, JobId, PeerId};
 use serde_json::Value;
 

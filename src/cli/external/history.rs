@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_database as database;
-use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::basics::plural::{counted, counted_as};
 use serde_json::{Value, json};
 
 use crate::connection::client::{Call, Client, fresh};

@@ -8,12 +8,12 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_api::award::score;
-use ciro_domain::auction::{self, Evidence, Fate, ScoredBid};
-use ciro_domain::bid_proof::{Head, Leaf, Proof};
-use ciro_domain::job::{Cause, HISTORY_MAX};
-use ciro_domain::price_limit::Escalation;
-use ciro_domain::ranking::{BillScale, Bills, RankedBid, Ranking, units};
-use ciro_domain::score::{BidTerms, Nearness, Policy, Scale, Weights};
+use ciro_domain::jobs::job::{Cause, HISTORY_MAX};
+use ciro_domain::market::auction::{self, Evidence, Fate, ScoredBid};
+use ciro_domain::market::bid_proof::{Head, Leaf, Proof};
+use ciro_domain::market::price_limit::Escalation;
+use ciro_domain::market::ranking::{BillScale, Bills, RankedBid, Ranking, units};
+use ciro_domain::market::score::{BidTerms, Nearness, Policy, Scale, Weights};
 use ciro_domain::state::LIMITS;
 use ciro_domain::{JobId, Price, WorkerId};
 use ciro_mesh as mesh;

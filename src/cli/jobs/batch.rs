@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use ciro_domain::batches::{Entry, digest_of};
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::jobs::batches::{Entry, digest_of};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

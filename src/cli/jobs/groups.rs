@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ciro_domain::plural::counted_as;
+use ciro_domain::basics::plural::counted_as;
 use futures::{StreamExt, stream};
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
 use serde_json::Value;
 
 use crate::Remote;

@@ -17,8 +17,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_api::receipt;
 use ciro_base::text_input::decode;
 use ciro_base::{operator_files, wire};
-use ciro_domain::plural::{counted, counted_as};
-use ciro_domain::{Digest, JobId, PeerId, Price, WorkerId, auction};
+use ciro_domain::basics::plural::{counted, counted_as};
+use ciro_domain::market::auction;
+use ciro_domain::{Digest, JobId, PeerId, Price, WorkerId};
 use ciro_mesh as mesh;
 use serde_json::{Value, json};
 

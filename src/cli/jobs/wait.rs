@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
-use ciro_domain::plural::counted_as;
+use ciro_domain::basics::plural::counted_as;
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
 use serde_json::Value;
@@ -228,7 +228,7 @@ pub(crate) fn judge(jobs: &[Value]) -> Result<(), Failure> {
             Err(Failure::new(Kind::JobFailed, format!("job {id} {state}{why}")))
         }
         many => {
-            let of_batch = many.iter().find(|job| job["error"]["code"] == ciro_domain::check::NOT_REPEATABLE);
+            let of_batch = many.iter().find(|job| job["error"]["code"] == ciro_domain::trust::check::NOT_REPEATABLE);
             let why = of_batch.map(|job| format!(": {}", output::cell(&job["error"]["detail"]))).unwrap_or_default();
             Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete{why}", many.len(), jobs.len())))
         }

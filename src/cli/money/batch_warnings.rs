@@ -6,7 +6,7 @@
 //! Invariant: a single job and a trivial amount get no warning.
 
 use ciro_domain::Price;
-use ciro_domain::currency::{self, Currency, show};
+use ciro_domain::money::currency::{self, Currency, show};
 use ciro_submission::json_format::parse_time;
 use serde_json::Value;
 

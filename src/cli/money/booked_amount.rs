@@ -4,8 +4,8 @@
 use std::str::FromStr;
 
 use ciro_domain::Price;
-use ciro_domain::books::is_chain_token;
-use ciro_domain::currency::{Amount, Currency, NotAnAmount, USUAL_DECIMALS, cent, show};
+use ciro_domain::money::books::is_chain_token;
+use ciro_domain::money::currency::{Amount, Currency, NotAnAmount, USUAL_DECIMALS, cent, show};
 
 use crate::error::Failure;
 use crate::terminal::output::say;

@@ -2,8 +2,8 @@
 
 use std::io::IsTerminal;
 
-use ciro_domain::books::Month;
-use ciro_domain::currency::Currency;
+use ciro_domain::money::books::Month;
+use ciro_domain::money::currency::Currency;
 use serde_json::{Value, json};
 
 use super::booked_amount::BookedAmount;

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use ciro_domain::currency::{Amount, Currency};
+use ciro_domain::money::currency::{Amount, Currency};
 use serde_json::{Map, Value};
 
 use super::amounts;

@@ -5,8 +5,8 @@
 use std::io::{IsTerminal, Write};
 
 use ciro_domain::Price;
-use ciro_domain::currency::{Currency, show};
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::money::currency::{Currency, show};
 use serde_json::json;
 
 use super::{bill, currency};

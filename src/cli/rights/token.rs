@@ -1,7 +1,7 @@
 //! `token …`: create, list, rotate, renew and revoke tokens.
 
 use ciro_base::text_input::parse_duration;
-use ciro_domain::currency::Amount;
+use ciro_domain::money::currency::Amount;
 use serde_json::{Value, json};
 
 use crate::Remote;

@@ -1,6 +1,6 @@
 //! Refuses a job above its client's limit before its files are uploaded. The cluster would refuse it only afterwards.
 
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
 use serde_json::{Map, Value, json};
 
 use crate::cluster::share;

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::basics::plural::{counted, counted_as};
 use serde_json::{Value, json};
 
 use super::submission_log::SubmissionLog;

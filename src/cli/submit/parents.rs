@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::JobId;
-use ciro_domain::batches::STAGES_MAX;
 use ciro_domain::files::is_attachment_name;
+use ciro_domain::jobs::batches::STAGES_MAX;
 use serde_json::{Map, Value, json};
 
 use super::files::Source;

@@ -16,7 +16,7 @@ mod reuse;
 
 use std::collections::BTreeSet;
 
-use ciro_domain::plural::{counted, counted_as};
+use ciro_domain::basics::plural::{counted, counted_as};
 use serde_json::{Map, Value};
 
 use self::keys::Keys;

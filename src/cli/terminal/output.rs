@@ -4,7 +4,7 @@
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-pub(crate) use ciro_domain::plural::counted;
+pub(crate) use ciro_domain::basics::plural::counted;
 use comfy_table::{Table, presets};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::{Map, Value};

@@ -92,7 +92,7 @@ pub fn jobs(jobs: &[Value]) -> Result<(), Failure> {
 
 fn raised_calls(job: &Value) -> Option<String> {
     let calls = usize::try_from(job["raised_calls"].as_u64()?).ok()?;
-    Some(ciro_domain::plural::counted_as(calls, "call has", "calls have") + " raised an exception")
+    Some(ciro_domain::basics::plural::counted_as(calls, "call has", "calls have") + " raised an exception")
 }
 
 /// `why` is the explanation of a job that waits.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::Digest;
-use ciro_domain::plural::counted_as;
+use ciro_domain::basics::plural::counted_as;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use std::io::{IsTerminal, Write};
 
 use ciro_base::text_input::{self, bare};
 use ciro_domain::Price;
-use ciro_domain::currency::Amount;
+use ciro_domain::money::currency::Amount;
 use ciro_worker::Settings;
 use ciro_worker::config::{Error, Layered};
 use ciro_worker::owner::status::Market;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use ciro_base::files;
 use ciro_domain::Price;
 use ciro_domain::access::{TicketRefusal, WorkerInvitation};
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
 use ciro_mesh::Identity;
 use ciro_worker::Settings;
 use ciro_worker::cluster::moving::LEARNED_FILE;

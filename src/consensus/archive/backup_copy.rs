@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use ciro_domain::archive::Segment;
+use ciro_domain::state::archive::Segment;
 use ciro_domain::{Digest, State};
 use sha2::{Digest as _, Sha256};
 

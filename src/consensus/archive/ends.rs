@@ -8,8 +8,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use ciro_domain::State;
-use ciro_domain::archive::{Archived, Segment};
-use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::state::archive::{Archived, Segment};
+use ciro_domain::state::ends::{EndKey, Order};
 
 use super::index::At;
 use super::{Archive, Unreadable, files};

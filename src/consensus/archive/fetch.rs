@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_domain::archive::{LENGTH_MAX, Segment};
+use ciro_domain::state::archive::{LENGTH_MAX, Segment};
 use ciro_domain::{Digest, NodeId};
 use ciro_mesh::Lane;
 use futures::{StreamExt as _, stream};

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ciro_base::files;
-use ciro_domain::archive::{self, Archived, Damage, Entry, HEAD, LENGTH_MAX, Segment};
+use ciro_domain::state::archive::{self, Archived, Damage, Entry, HEAD, LENGTH_MAX, Segment};
 use ciro_domain::{Digest, JobId};
 use nix::errno::Errno;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use ciro_domain::archive::{Entry, FINAL, Segment};
+use ciro_domain::state::archive::{Entry, FINAL, Segment};
 use ciro_domain::{JobId, JobState};
 
 use super::Unreadable;

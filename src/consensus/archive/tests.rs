@@ -7,8 +7,8 @@ use std::path::Path;
 
 use ciro_base::tasks::Tasks;
 use ciro_domain::apply::Position;
-use ciro_domain::archive::Retain;
-use ciro_domain::ends::{EndKey, Order};
+use ciro_domain::state::archive::Retain;
+use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{Command, JobState, LogEntry, State, Timestamp};
 use nix::errno::Errno;
 

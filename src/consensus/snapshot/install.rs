@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_domain::NodeId;
-use ciro_domain::archive::Segment;
+use ciro_domain::state::archive::Segment;
 use openraft::raft::SnapshotResponse;
 
 use super::Snapshot;

@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
+use ciro_domain::basics::feature_level;
 use ciro_domain::command::Submit;
-use ciro_domain::job::{Input, JobSpec, Source};
-use ciro_domain::{Command, Digest, JobId, NodeId, PeerId, State, Timestamp, feature_level, fixtures};
+use ciro_domain::jobs::job::{Input, JobSpec, Source};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Digest, JobId, NodeId, PeerId, State, Timestamp};
 use ciro_storage::{OpenOptions, Store};
 
 use crate::codec::{Blob, Encoded, EncodedEntry, encode, record};
@@ -50,7 +52,7 @@ pub fn options() -> Options {
         keep_entries: 1_000,
         inflight: 4_096,
         min_free_bytes: 0,
-        newest_level: ciro_domain::feature_level::FIRST,
+        newest_level: ciro_domain::basics::feature_level::FIRST,
         lease_reads: false,
         new_cluster_requires_tokens: false,
         new_cluster_is_closed: false,

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::archive::{Retain, Segment};
-use ciro_domain::{Command, Digest, NodeId, PeerId, Timestamp, feature_level};
+use ciro_domain::basics::feature_level;
+use ciro_domain::state::archive::{Retain, Segment};
+use ciro_domain::{Command, Digest, NodeId, PeerId, Timestamp};
 use ciro_mesh::Lane;
 use ciro_storage::OpenOptions;
 use openraft::EntryPayload;

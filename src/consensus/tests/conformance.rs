@@ -2,7 +2,7 @@
 
 use ciro_base::tasks::Tasks;
 use ciro_domain::PeerId;
-use ciro_domain::feature_level::NEWEST;
+use ciro_domain::basics::feature_level::NEWEST;
 use ciro_storage::OpenOptions;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

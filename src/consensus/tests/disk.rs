@@ -49,7 +49,7 @@ async fn read_back(dir: &Path) -> Result<Logical, String> {
 
 async fn read_with(dir: &Path, tasks: &Tasks) -> Result<Logical, String> {
     let store = open_store(dir).map_err(|error| error.to_string())?;
-    let opened = stores::open_files(&store, ciro_domain::feature_level::NEWEST, Default::default(), tasks);
+    let opened = stores::open_files(&store, ciro_domain::basics::feature_level::NEWEST, Default::default(), tasks);
     let (mut log, machine, _) = opened.map_err(|error| chain(&stores::unopened(error)))?;
     let missing = machine.archive().missing().len();
     let vote = log.read_vote().await.unwrap().map(|vote| vote.leader_id.term);

@@ -2,13 +2,13 @@
 //! them.
 //!
 //! The bytes are stored in `src/consensus/formats/level1.txt`, one name and its bytes per line. `UPDATE_GOLDENFILES=1
-//! cargo unit ciro-consensus formats` writes the file again; see [`ciro_domain::feature_level`] for when that is allowed.
+//! cargo unit ciro-consensus formats` writes the file again; see [`ciro_domain::basics::feature_level`] for when that is allowed.
 
 use std::collections::BTreeSet;
 use std::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
-use ciro_domain::feature_level::FIRST;
+use ciro_domain::basics::feature_level::FIRST;
 use ciro_domain::membership::MembershipError;
 use ciro_domain::{Applied, Command, Digest, JobId, NodeId, PeerId, Rejection, Timestamp};
 use openraft::Membership;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ciro_base::caller;
 use ciro_domain::access::{AccessCommand, Caller, Identity};
-use ciro_domain::feature_level::{ACCESS, FIRST, NEWEST};
+use ciro_domain::basics::feature_level::{ACCESS, FIRST, NEWEST};
 use ciro_domain::{Applied, Command, NodeId};
 
 use crate::Error;

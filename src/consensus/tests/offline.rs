@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro_domain::restore::{Sinks, TERMS};
+use ciro_domain::apply::restore::{Sinks, TERMS};
 use ciro_domain::{Digest, NodeId, PeerId, State};
 use ciro_storage::{OpenOptions, Store};
 

@@ -26,8 +26,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_domain::basics::feature_level::FIRST;
 use ciro_domain::command::Reply;
-use ciro_domain::feature_level::FIRST;
 use ciro_domain::{Digest, NodeId, PeerId, State};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{AsyncRuntime as _, Config, Instant as _, SnapshotPolicy};

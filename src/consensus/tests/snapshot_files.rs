@@ -175,7 +175,8 @@ async fn a_snapshot_is_delayed_while_the_disk_is_full() {
     let store = OpenOptions::new().ballast_bytes(0).open(&dir, PeerId([1; 32])).unwrap();
     let directory = Directory::open(&dir.join("snapshots")).unwrap();
     let mut machine =
-        Machine::open(directory, &store, ciro_domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
+        Machine::open(directory, &store, ciro_domain::basics::feature_level::NEWEST, Default::default(), &tasks)
+            .unwrap();
     assert!(machine.try_create_snapshot_builder(false).await.is_none());
     assert!(machine.try_create_snapshot_builder(true).await.is_some(), "a required snapshot must not be delayed");
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use ciro_domain::basics::feature_level::NEWEST;
 use ciro_domain::command::Applied;
-use ciro_domain::feature_level::NEWEST;
-use ciro_domain::worker::{Capabilities, Location};
+use ciro_domain::workers::worker::{Capabilities, Location};
 use ciro_domain::{Command, PeerId, State};
 use ciro_mesh::Lane;
 

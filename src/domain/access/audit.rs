@@ -5,8 +5,8 @@ use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::TokenId;
-use crate::ids::NodeId;
-use crate::time::Timestamp;
+use crate::basics::ids::NodeId;
+use crate::basics::time::Timestamp;
 
 /// Audit entries kept. Beyond this the oldest are dropped.
 pub const AUDIT_MAX: usize = 50_000;

@@ -13,7 +13,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::{TokenId, TokenSecret, WorkerInvitation};
-use crate::ids::{Digest, NodeId, PeerId};
+use crate::basics::ids::{Digest, NodeId, PeerId};
 
 pub const INVITATION_PREFIX: &str = "ciro_j_";
 

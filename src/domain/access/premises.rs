@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Caller, TokenId};
-use crate::ledger::PrepaidToken;
+use crate::money::ledger::PrepaidToken;
 use crate::{Command, Digest, State};
 
 /// The id of the token that a caller has sent, and the digest of its secret. The token need not be valid.

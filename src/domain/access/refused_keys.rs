@@ -6,10 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::AccessCommand;
-use crate::books::BooksCommand;
-use crate::books::payouts::PaymentId;
-use crate::books::repairs::Repair;
-use crate::cow_map::Map;
+use crate::basics::cow_map::Map;
+use crate::money::books::BooksCommand;
+use crate::money::books::payouts::PaymentId;
+use crate::money::books::repairs::Repair;
 use crate::{Command, Digest, JobId};
 
 /// At this number of keys, the older half is forgotten.

@@ -4,7 +4,7 @@
 //!
 //! * A ticket gives one worker its admission, or one client its token. Only that holder may show it again.
 //! * A ticket is kept as long as what it gave, so that one command can take everything back.
-//! * Tickets belong to feature level [`OFFERS`](crate::feature_level::OFFERS).
+//! * Tickets belong to feature level [`OFFERS`](crate::basics::feature_level::OFFERS).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, AccessError, TokenId, is_name};
-use crate::ids::{Digest, WorkerId};
-use crate::time::Timestamp;
+use crate::basics::ids::{Digest, WorkerId};
+use crate::basics::time::Timestamp;
 
 /// Tickets remembered, ended ones included.
 pub const TICKETS_MAX: usize = 20_000;

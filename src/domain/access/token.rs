@@ -10,8 +10,8 @@ use std::str::FromStr;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{ACCOUNTS_MAX, NAME_MAX, Rights};
-use crate::ids::Digest;
-use crate::time::Timestamp;
+use crate::basics::ids::Digest;
+use crate::basics::time::Timestamp;
 
 const TOKEN_PREFIX: &str = "ciro_t_";
 const INVITATION_PREFIX: &str = "ciro_w_";

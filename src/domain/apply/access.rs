@@ -7,13 +7,13 @@ use crate::access::{
     AUDIT_MAX, AccessCommand, AccessError, AuditEntry, Caller, ClientId, Decided, Identity, LASTING_MS, NewToken,
     REMEMBERED_MS, Right, Shown, TOKENS_MAX, TicketCommand, Token, TokenId, WORKER_INVITATIONS_MAX, WriteKey,
 };
-use crate::books::BalanceChange;
-use crate::books::statements::Cause;
+use crate::basics::feature_level::{MARKET, RUNS, Rule};
+use crate::basics::ids::{Digest, WorkerId};
 use crate::command::{Applied, Command, Rejection, Reply};
-use crate::feature_level::{MARKET, RUNS, Rule};
-use crate::ids::{Digest, WorkerId};
 use crate::membership::MembershipCommand;
-use crate::reputation::is_banned;
+use crate::money::books::BalanceChange;
+use crate::money::books::statements::Cause;
+use crate::workers::reputation::is_banned;
 
 impl Applier<'_> {
     /// Applies a client's command unless it is outdated. Only a submission depends on all terms of its caller, and only
@@ -104,7 +104,7 @@ impl Applier<'_> {
             outcome: outcome.into(),
         };
         access.audit.insert(entry.number, Arc::new(entry));
-        if action == crate::ssh::AUDIT_ACTION && self.state.level >= RUNS {
+        if action == crate::jobs::ssh::AUDIT_ACTION && self.state.level >= RUNS {
             self.limit_audited_connections(caller.identity);
         }
         let access = &mut self.state.access;

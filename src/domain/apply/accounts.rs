@@ -1,11 +1,11 @@
-//! Books the amounts of ended jobs and landed payments in the workers' [accounts](crate::accounts).
+//! Books the amounts of ended jobs and landed payments in the workers' [accounts](crate::money::earnings).
 
 use super::Applier;
-use crate::accounts::Account;
-use crate::chain::Felt;
+use crate::basics::feature_level::MARKET;
+use crate::basics::felt::Felt;
 use crate::command::Reply;
-use crate::currency::Currency;
-use crate::feature_level::MARKET;
+use crate::money::currency::Currency;
+use crate::money::earnings::Account;
 use crate::{Applied, JobId, Price, WorkerId};
 
 /// More than the jobs that can wait for a chain that is down: those in the backlog, and the finished ones in memory.

@@ -1,17 +1,17 @@
-//! Carries out what [`crate::attempt_end`] decides, and rates the worker.
+//! Carries out what [`crate::jobs::attempt_end`] decides, and rates the worker.
 
 use super::lots::count_waste;
 use super::{Applier, cut, give_up};
-use crate::attempt_end::{Decision, End, Facts, FailureKind, Next, Uses, decide, interrupted_ms, metered_ms};
+use crate::basics::feature_level::Rule;
 use crate::command::{Fail, Rejection, Reply};
-use crate::feature_level::Rule;
-use crate::job::{Cause, JobError};
-use crate::matching::{fits, may_win};
-use crate::models::is_suspicious;
-use crate::reputation::is_banned;
-use crate::run::Vote;
+use crate::jobs::attempt_end::{Decision, End, Facts, FailureKind, Next, Uses, decide, interrupted_ms, metered_ms};
+use crate::jobs::job::{Cause, JobError};
+use crate::jobs::models::is_suspicious;
+use crate::jobs::run::Vote;
 use crate::state::state_without_load;
-use crate::worker::WorkerState;
+use crate::workers::matching::{fits, may_win};
+use crate::workers::reputation::is_banned;
+use crate::workers::worker::WorkerState;
 use crate::{Job, JobId, JobState, WorkerId};
 
 impl Applier<'_> {
@@ -77,7 +77,7 @@ impl Applier<'_> {
         let spec = &self.job(fail.job)?.spec;
         let kind = FailureKind::of(&fail.code);
         let fact = if spec.container().is_some() { kind.rating_in_container } else { kind.rating };
-        let is_counted = spec.container().is_none() || fail.code != crate::container::IMAGE_UNAVAILABLE;
+        let is_counted = spec.container().is_none() || fail.code != crate::jobs::container::IMAGE_UNAVAILABLE;
         let fact = fact.filter(|_| !spec.is_judge());
         let is_suspect = spec.model().is_some() && self.state.follows(Rule::WholeAnswers) && is_suspicious(fail);
         self.reconnect_run(fail.job, fail.attempt)?;

@@ -1,10 +1,10 @@
-//! Commands on the members of batches: see [`crate::batches`].
+//! Commands on the members of batches: see [`crate::jobs::batches`].
 
 use std::sync::Arc;
 
 use super::Applier;
-use crate::batches::{ALL_BYTES, BatchCommand, BatchKey, CLIENT_BYTES, LIST_BYTES, List, bytes_of, is_before};
 use crate::command::{Applied, Rejection, Reply};
+use crate::jobs::batches::{ALL_BYTES, BatchCommand, BatchKey, CLIENT_BYTES, LIST_BYTES, List, bytes_of, is_before};
 use crate::{JobId, Timestamp};
 
 /// How long a list outlives its jobs, unless its room is needed.

@@ -8,15 +8,15 @@
 //! A machine with a full disk fails dozens of jobs before the first is completed elsewhere. So from feature level 3 on,
 //! this rating ends when the worker wins no more jobs: it is not banned for one fault.
 //!
-//! For a request to a [model](crate::models), only the suspects are at fault: another server may have a larger context.
+//! For a request to a [model](crate::jobs::models), only the suspects are at fault: another server may have a larger context.
 
 use std::collections::BTreeSet;
 
 use super::Applier;
-use crate::feature_level::{EXTENSIONS, Rule};
-use crate::ids::WorkerId;
-use crate::job::{Cause, Job};
-use crate::reputation::FLOOR;
+use crate::basics::feature_level::{EXTENSIONS, Rule};
+use crate::basics::ids::WorkerId;
+use crate::jobs::job::{Cause, Job};
+use crate::workers::reputation::FLOOR;
 
 impl Applier<'_> {
     /// Workers that are at fault for having failed a job that `worker` completed.

@@ -1,13 +1,13 @@
-//! Credits and corrections of balances, the unit of amounts, and the entries of [statements](crate::books).
+//! Credits and corrections of balances, the unit of amounts, and the entries of [statements](crate::money::books).
 
 use super::Applier;
 use crate::access::{AccessError, ClientId};
-use crate::books::statements::{Cause, Entry, Request, signed};
-use crate::books::{BalanceChange, BooksCommand};
+use crate::basics::feature_level::Rule;
 use crate::command::Rejection;
-use crate::currency::Currency;
-use crate::feature_level::Rule;
-use crate::ledger::{CREDITS_MAX, Totals};
+use crate::money::books::statements::{Cause, Entry, Request, signed};
+use crate::money::books::{BalanceChange, BooksCommand};
+use crate::money::currency::Currency;
+use crate::money::ledger::{CREDITS_MAX, Totals};
 use crate::{Digest, Price};
 
 impl Applier<'_> {

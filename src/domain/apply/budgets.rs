@@ -2,10 +2,10 @@
 
 use super::Applier;
 use crate::access::{AccessError, Caller, ClientId, Identity, TOKENS_MAX};
-use crate::books::statements::{Cause, signed};
+use crate::basics::feature_level::Rule;
 use crate::command::Command;
-use crate::feature_level::Rule;
-use crate::ledger::{Binding, PrepaidToken};
+use crate::money::books::statements::{Cause, signed};
+use crate::money::ledger::{Binding, PrepaidToken};
 use crate::{JobId, Price};
 
 impl Applier<'_> {

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 
 use super::{Applier, cut_to};
-use crate::callback::{Callback, CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback, ResultSummary};
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Reply};
-use crate::ids::JobId;
-use crate::job::{Job, JobError, JobState};
+use crate::jobs::callback::{
+    Callback, CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback, ResultSummary,
+};
+use crate::jobs::job::{Job, JobError, JobState};
 use crate::journal::Event;
 
 impl Applier<'_> {

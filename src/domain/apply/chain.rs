@@ -1,4 +1,4 @@
-//! Commands on settlement. [`crate::chain`] describes the state.
+//! Commands on settlement. [`crate::money::chain`] describes the state.
 
 mod dead_letters;
 mod events;
@@ -7,14 +7,15 @@ mod outcomes;
 use std::sync::Arc;
 
 use super::Applier;
-use crate::chain::{
-    ChainCommand, Felt, JobStage, LINKS_MAX, PENDING_MAX, Settlement, SettlementTarget, Stage, StageTransaction,
-    TRACKED_MAX, TRIES_MAX, TrackedNonce, Transaction, counts_on_l1,
-};
+use crate::basics::felt::Felt;
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::JobId;
-use crate::job::Job;
+use crate::jobs::job::Job;
 use crate::journal::Sink;
+use crate::money::chain::{
+    ChainCommand, JobStage, LINKS_MAX, PENDING_MAX, Settlement, SettlementTarget, Stage, StageTransaction, TRACKED_MAX,
+    TRIES_MAX, TrackedNonce, Transaction, counts_on_l1,
+};
 
 impl Applier<'_> {
     pub(super) fn chain(&mut self, act: &ChainCommand) -> Reply {

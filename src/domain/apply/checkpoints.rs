@@ -1,14 +1,14 @@
-//! Stores the [checkpoints](crate::checkpoints) of jobs, and keeps their [history](crate::checkpoints::history).
+//! Stores the [checkpoints](crate::jobs::checkpoints) of jobs, and keeps their [history](crate::jobs::checkpoints::history).
 
 use super::{Applier, cut_to};
-use crate::checkpoints::history::{Failure, SaveId, TEXT_MAX};
-use crate::checkpoints::{Checkpoint, Content, Save, SaveCommand};
+use crate::basics::feature_level::Rule;
 use crate::command::{Applied, Rejection, Reply};
-use crate::extension::JobExtension;
-use crate::feature_level::Rule;
 use crate::files::{Copies, File, FileError, FileKey, FileRef, Kind, PARTS_MAX, Place};
-use crate::job::Source;
-use crate::project_run::Unsaved;
+use crate::jobs::checkpoints::history::{Failure, SaveId, TEXT_MAX};
+use crate::jobs::checkpoints::{Checkpoint, Content, Save, SaveCommand};
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::Source;
+use crate::jobs::project_run::Unsaved;
 use crate::{Job, JobId, JobSpec, State, WorkerId};
 
 impl State {

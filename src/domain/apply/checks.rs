@@ -11,13 +11,13 @@ use std::sync::Arc;
 
 use super::Applier;
 use super::lot_ends::LotEnd;
-use crate::check::{CheckOf, NO_VERDICT, verdict};
+use crate::basics::feature_level::Rule;
+use crate::basics::ids::{Digest, JobId, Price, WorkerId};
 use crate::command::{Complete, Fail, Rejection, Reply, Submit};
-use crate::feature_level::Rule;
-use crate::ids::{Digest, JobId, Price, WorkerId};
-use crate::job::{Cause, Job, JobError, JobSpec, JobState, Outcome, TIMEOUT_MAX_SECS};
-use crate::lots::{Finding, Lot, LotId, STUCK_MS, Sampled};
-use crate::reputation::HOUR_MS;
+use crate::jobs::job::{Cause, Job, JobError, JobSpec, JobState, Outcome, TIMEOUT_MAX_SECS};
+use crate::trust::check::{CheckOf, NO_VERDICT, verdict};
+use crate::trust::lots::{Finding, Lot, LotId, STUCK_MS, Sampled};
+use crate::workers::reputation::HOUR_MS;
 
 type Step = Result<(), Rejection>;
 

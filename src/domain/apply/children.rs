@@ -1,15 +1,15 @@
-//! Commands on jobs that wait for others: see [`crate::dependencies`].
+//! Commands on jobs that wait for others: see [`crate::jobs::dependencies`].
 
 use std::sync::Arc;
 
 use super::Applier;
+use crate::basics::feature_level::{MARKET, PEOPLE};
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Rejection, Reply, Submit};
-use crate::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT_LOST, ParentOutput};
-use crate::extension::JobExtension;
-use crate::feature_level::{MARKET, PEOPLE};
 use crate::files::{FileKey, Kind, Owner};
-use crate::ids::JobId;
-use crate::job::{Cause, Job, JobError, JobState};
+use crate::jobs::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT_LOST, ParentOutput};
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{Cause, Job, JobError, JobState};
 
 impl Applier<'_> {
     /// Fails unless the cluster has all parents of a new job. The job of another owner counts as unknown.

@@ -1,6 +1,6 @@
 //! Runs whose worker went offline.
 //!
-//! When a worker goes offline, its jobs are open to others, after a [grace](crate::disconnect_grace). A run that it had started stays as a
+//! When a worker goes offline, its jobs are open to others, after a [grace](crate::jobs::disconnect_grace). A run that it had started stays as a
 //! disconnected run ([`Run::is_disconnected`]) until another worker is awarded its place, its lease expires, or the job
 //! ends. If the worker returns before that, it continues the same attempt, and its result counts. So a short
 //! network failure costs nothing if no other worker took over.
@@ -8,11 +8,11 @@
 //! Otherwise the run is lost: that counts as a failure of the job, and in the worker's reputation.
 
 use super::Applier;
-use crate::attempt_end::{End, LOST};
+use crate::basics::ids::{JobId, WorkerId};
 use crate::command::{Rejection, Reply};
-use crate::ids::{JobId, WorkerId};
-use crate::job::{Cause, Job, JobError};
-use crate::run::Run;
+use crate::jobs::attempt_end::{End, LOST};
+use crate::jobs::job::{Cause, Job, JobError};
+use crate::jobs::run::Run;
 
 impl Applier<'_> {
     /// Marks a run as disconnected, so that its place is open to others.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::Applier;
+use crate::basics::cow_map::Map;
+use crate::basics::feature_level::{EXTENSIONS, MARKET, Rule};
 use crate::command::{Applied, Rejection, Reply};
-use crate::cow_map::Map;
-use crate::fair_queueing::ClientShares;
-use crate::feature_level::{EXTENSIONS, MARKET, Rule};
-use crate::index::Index;
+use crate::market::fair_queueing::ClientShares;
+use crate::state::index::Index;
 
 impl Applier<'_> {
     /// The proposer must have checked that every member knows the level.

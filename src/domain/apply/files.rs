@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use super::Applier;
+use crate::basics::feature_level::MARKET;
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Complete, Rejection, Reply};
-use crate::feature_level::MARKET;
 use crate::files::{
     Copies, File, FileCommand, FileError, FileKey, FileRef, Kind, Place, Removals, Unstored, is_majority,
 };
-use crate::ids::JobId;
-use crate::job::{JobSpec, Source};
+use crate::jobs::job::{JobSpec, Source};
 
 impl Applier<'_> {
     pub(super) fn file(&mut self, command: &FileCommand) -> Reply {

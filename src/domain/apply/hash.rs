@@ -4,10 +4,10 @@ use blake3::Hasher;
 use serde::Serialize;
 
 use super::{Position, Touched};
-use crate::books::Month;
+use crate::basics::encoding::encode;
+use crate::basics::feature_level::{ACCESS, BILLS, MARKET, PEOPLE, RUNS, Rule};
 use crate::command::Reply;
-use crate::encoding::encode;
-use crate::feature_level::{ACCESS, BILLS, MARKET, PEOPLE, RUNS, Rule};
+use crate::money::books::Month;
 use crate::{Digest, State, Timestamp};
 
 impl State {

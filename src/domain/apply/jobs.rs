@@ -6,25 +6,25 @@
 use std::sync::Arc;
 
 use super::{Applier, cut};
-use crate::attempt_end::End;
-use crate::auction::{PackedEvidence, verify};
-use crate::chain::Policy;
+use crate::basics::feature_level::{EXTENSIONS, Rule};
+use crate::basics::ids::{Digest, JobId, Price, WorkerId};
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Complete, Rejection, Reply, Submit};
-use crate::extension::JobExtension;
-use crate::fair_queueing::{Owner, share};
-use crate::feature_level::{EXTENSIONS, Rule};
 use crate::files::RATE_MIN;
-use crate::ids::{Digest, JobId, Price, WorkerId};
-use crate::index::{IndexEntries, text_bytes};
-use crate::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
+use crate::jobs::attempt_end::End;
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
+use crate::jobs::phase::Phase;
+use crate::jobs::run::{Run, RunVote, Vote};
 use crate::journal::Event;
-use crate::matching::misfits;
-use crate::phase::Phase;
-use crate::reputation::{Fact, is_banned, is_late};
-use crate::run::{Run, RunVote, Vote};
-use crate::score::weights;
-use crate::time::Timestamp;
-use crate::worker::{Liveness, Worker};
+use crate::market::auction::{PackedEvidence, verify};
+use crate::market::fair_queueing::{Owner, share};
+use crate::market::score::weights;
+use crate::money::chain::Policy;
+use crate::state::index::{IndexEntries, text_bytes};
+use crate::workers::matching::misfits;
+use crate::workers::reputation::{Fact, is_banned, is_late};
+use crate::workers::worker::{Liveness, Worker};
 
 impl Applier<'_> {
     pub(super) fn submit(&mut self, submit: &Submit) -> Reply {
@@ -106,7 +106,7 @@ impl Applier<'_> {
         self.room_beside_sinks()
     }
 
-    /// Fails unless the client may have more jobs: see [`crate::fair_queueing`].
+    /// Fails unless the client may have more jobs: see [`crate::market::fair_queueing`].
     pub(super) fn room_for_client(&self, source: Source, spec: &JobSpec) -> Result<(), Rejection> {
         let (limits, index) = (&self.state.limits, &self.state.index);
         let owner = Owner::of(source, spec, self.state.level);
@@ -181,7 +181,7 @@ impl Applier<'_> {
         }
     }
 
-    pub(super) fn note_calls(&mut self, id: JobId, note: crate::calls::CallsNote) -> Reply {
+    pub(super) fn note_calls(&mut self, id: JobId, note: crate::jobs::calls::CallsNote) -> Reply {
         self.current_run(id, note.attempt, None)?;
         self.change(id, |job| job.note_calls(note))
     }

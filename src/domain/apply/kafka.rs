@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use super::Applier;
+use crate::command::validate;
 use crate::command::{Applied, Rejection, Reply, Submit};
+use crate::journal::kafka::{DeadLetter, Ingest, Ingested, Intake, IntakeItem, Partition, QueuedDeadLetter};
 use crate::journal::{Event, Sink};
-use crate::kafka::{DeadLetter, Ingest, Ingested, Intake, IntakeItem, Partition, QueuedDeadLetter};
-use crate::validate;
 
 impl Applier<'_> {
     pub(super) fn ingest(&mut self, ingest: &Ingest) -> Reply {

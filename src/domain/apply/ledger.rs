@@ -1,13 +1,13 @@
-//! Reserves money for awards and checks, and takes the bills of prepaid jobs: see [`crate::ledger`].
+//! Reserves money for awards and checks, and takes the bills of prepaid jobs: see [`crate::money::ledger`].
 
 use std::borrow::Cow;
 
 use super::Applier;
 use crate::access::{AccessCommand, AccessError, ClientId, NewToken};
-use crate::feature_level::Rule;
-use crate::ledger::{Fund, PrepaidToken, Shortage, Totals, cost_of_checks};
-use crate::lots::LotId;
-use crate::matching::class;
+use crate::basics::feature_level::Rule;
+use crate::money::ledger::{Fund, PrepaidToken, Shortage, Totals, cost_of_checks};
+use crate::trust::lots::LotId;
+use crate::workers::matching::class;
 use crate::{Job, JobId, JobSpec, Price, Worker};
 
 /// The leader examines every class in each round, so at most this many times their limit are not counted.

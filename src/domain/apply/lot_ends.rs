@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use super::lots::count_waste;
 use super::{Applier, give_up};
-use crate::check::LotReport;
+use crate::basics::feature_level::Rule;
+use crate::basics::ids::{JobId, Price};
 use crate::command::Rejection;
-use crate::feature_level::Rule;
-use crate::ids::{JobId, Price};
-use crate::job::{Cause, Job, JobError, JobState, Outcome};
-use crate::lots::{Lot, LotId};
-use crate::reputation::Fact;
+use crate::jobs::job::{Cause, Job, JobError, JobState, Outcome};
+use crate::trust::check::LotReport;
+use crate::trust::lots::{Lot, LotId};
+use crate::workers::reputation::Fact;
 
 type Step = Result<(), Rejection>;
 

@@ -1,22 +1,22 @@
 //! A checked job until its lot closes: it joins a batch, enters a lot with its award, and has its result held.
 //!
-//! See [`crate::lots`]. [`super::checks`] continues from the close.
+//! See [`crate::trust::lots`]. [`super::checks`] continues from the close.
 
 use std::sync::Arc;
 
 use super::Applier;
-use crate::attempt_end::End;
-use crate::check::{CheckOf, Checking, NOT_REPEATABLE};
+use crate::basics::feature_level::Rule;
+use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::command::{Applied, Rejection, Reply};
-use crate::extension::JobExtension;
-use crate::feature_level::Rule;
 use crate::files::FileRef;
-use crate::ids::{Digest, JobId, WorkerId};
-use crate::job::{Cause, Job, JobError, JobSpec, JobState, Outcome};
-use crate::lots::trials::Trials;
-use crate::lots::{Batch, BatchId, Lot, LotCommand, LotId, batch_id};
-use crate::matching::{may_win, obstacles};
-use crate::run::Vote;
+use crate::jobs::attempt_end::End;
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{Cause, Job, JobError, JobSpec, JobState, Outcome};
+use crate::jobs::run::Vote;
+use crate::trust::check::{CheckOf, Checking, NOT_REPEATABLE};
+use crate::trust::lots::trials::Trials;
+use crate::trust::lots::{Batch, BatchId, Lot, LotCommand, LotId, batch_id};
+use crate::workers::matching::{may_win, obstacles};
 
 /// Attempts that strangers may waste before a job goes to trusted workers.
 const WASTED_MAX: u32 = 2;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Applier, Position, Touched};
+use crate::basics::ids::NodeId;
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::NodeId;
 use crate::membership::{Members, MembershipCommand};
 use crate::state::State;
-use crate::time::Timestamp;
 
 impl State {
     /// Removes all members, for a new cluster that starts from this state.

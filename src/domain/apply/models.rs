@@ -1,11 +1,11 @@
-//! Commands on requests to [models](crate::models), and on their [tokens](crate::tokens).
+//! Commands on requests to [models](crate::jobs::models), and on their [tokens](crate::money::model_tokens).
 
 use super::{Applier, cut};
 use crate::command::{Applied, Rejection, Reply};
-use crate::extension::JobExtension;
-use crate::job::{Cause, JobError};
-use crate::models::ModelCommand;
-use crate::tokens::Delivered;
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{Cause, JobError};
+use crate::jobs::models::ModelCommand;
+use crate::money::model_tokens::Delivered;
 use crate::{JobId, JobState};
 
 impl Applier<'_> {

@@ -1,10 +1,10 @@
-//! Adds the bills that credit pays to the [earnings of payees](crate::books::payouts), and notes payments by hand.
+//! Adds the bills that credit pays to the [earnings of payees](crate::money::books::payouts), and notes payments by hand.
 
 use std::sync::Arc;
 
 use super::Applier;
 use crate::access::AccessError;
-use crate::books::payouts::{Earned, NewPayment, PAYEES_MAX, PAYMENTS_MAX, Payee, Payment, PaymentId};
+use crate::money::books::payouts::{Earned, NewPayment, PAYEES_MAX, PAYMENTS_MAX, Payee, Payment, PaymentId};
 use crate::{Price, WorkerId};
 
 impl Applier<'_> {

@@ -1,12 +1,12 @@
-//! [Repairs](crate::books::repairs) the books after a restore.
+//! [Repairs](crate::money::books::repairs) the books after a restore.
 
 use std::sync::Arc;
 
 use super::Applier;
 use crate::Price;
 use crate::access::AccessError;
-use crate::books::payouts::{Earned, NO_WORKER, PAYEES_MAX, Payee};
-use crate::books::repairs::{CORRECTIONS_MAX, Correction, Repair};
+use crate::money::books::payouts::{Earned, NO_WORKER, PAYEES_MAX, Payee};
+use crate::money::books::repairs::{CORRECTIONS_MAX, Correction, Repair};
 
 impl Applier<'_> {
     pub(super) fn repair(&mut self, repair: &Repair) -> Result<bool, AccessError> {

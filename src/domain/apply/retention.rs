@@ -1,12 +1,12 @@
 //! Archiving and removal of finished jobs.
 
 use super::Applier;
-use crate::archive::{Archived, Retain, seal};
+use crate::basics::ids::JobId;
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::JobId;
-use crate::index::IndexEntries;
 use crate::state::State;
-use crate::time::Timestamp;
+use crate::state::archive::{Archived, Retain, seal};
+use crate::state::index::IndexEntries;
 
 /// Segments sealed per record, so that no record takes long. The rest follows with later records.
 pub const SEALED_MAX: u64 = 4;

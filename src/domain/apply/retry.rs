@@ -8,10 +8,10 @@
 //! has saved and is not resumable. The other failed jobs ([`Job::is_dead`]) are listed by `dead=true`.
 
 use super::Applier;
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::JobId;
-use crate::index::{keeps_payload, text_bytes};
-use crate::job::{Cause, Job, JobState};
+use crate::jobs::job::{Cause, Job, JobState};
+use crate::state::index::{keeps_payload, text_bytes};
 
 impl Job {
     /// Whether the job failed for another reason than its deadline, and was not billed.

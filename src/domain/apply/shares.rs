@@ -1,13 +1,13 @@
-//! Sets the limits of [shares](crate::shares), and refuses the jobs and awards that would pass them.
+//! Sets the limits of [shares](crate::market::shares), and refuses the jobs and awards that would pass them.
 
 use std::sync::Arc;
 
 use super::Applier;
 use crate::access::{AccessError, ClientId, TOKENS_MAX};
 use crate::command::Rejection;
-use crate::job::Source;
-use crate::resources::Resources;
-use crate::shares::{Limit, ShareCommand};
+use crate::jobs::job::Source;
+use crate::jobs::resources::Resources;
+use crate::market::shares::{Limit, ShareCommand};
 use crate::{Job, JobSpec};
 
 impl Applier<'_> {

@@ -2,9 +2,9 @@
 
 use super::Applier;
 use crate::access::Identity;
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Reply};
-use crate::ids::JobId;
-use crate::ssh::{AUDIT_ACTION, AUDITED_MAX, AUDITED_PER_CALLER_MAX};
+use crate::jobs::ssh::{AUDIT_ACTION, AUDITED_MAX, AUDITED_PER_CALLER_MAX};
 
 impl Applier<'_> {
     pub(super) fn enter(&self, job: JobId) -> Reply {

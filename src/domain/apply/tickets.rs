@@ -7,8 +7,8 @@ use crate::access::{
     AccessError, Accounts, Grant, Holder, NewToken, REMEMBERED_MS, Right, Rights, TICKETS_MAX, TOKEN_TTL_MS, Ticket,
     TicketCommand, TicketRefusal, TokenId,
 };
-use crate::ids::{Digest, WorkerId};
-use crate::time::Timestamp;
+use crate::basics::ids::{Digest, WorkerId};
+use crate::basics::time::Timestamp;
 
 impl Applier<'_> {
     pub(super) fn tickets(&mut self, command: &TicketCommand) -> Result<bool, AccessError> {

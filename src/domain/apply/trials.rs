@@ -1,18 +1,18 @@
-//! Repeats a trusted result before strangers work on its batch: see [`crate::lots::trials`].
+//! Repeats a trusted result before strangers work on its batch: see [`crate::trust::lots::trials`].
 
 use std::sync::Arc;
 
 use super::Applier;
-use crate::check::CheckOf;
+use crate::basics::ids::{Digest, JobId, Price};
 use crate::command::Rejection;
-use crate::extension::JobExtension;
-use crate::ids::{Digest, JobId, Price};
-use crate::job::{Job, Outcome};
-use crate::lots::BatchId;
-use crate::lots::trials::{NO_LOT, Repeat, Trials};
-use crate::matching::may_win;
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{Job, Outcome};
 use crate::state::state_without_load;
-use crate::worker::WorkerState;
+use crate::trust::check::CheckOf;
+use crate::trust::lots::BatchId;
+use crate::trust::lots::trials::{NO_LOT, Repeat, Trials};
+use crate::workers::matching::may_win;
+use crate::workers::worker::WorkerState;
 
 impl Applier<'_> {
     /// Starts the repeat of a trusted result that is about to complete its job, if that can open the batch to a stranger.

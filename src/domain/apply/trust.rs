@@ -2,14 +2,14 @@
 
 use super::Applier;
 use crate::access::{ADMITTED_MAX, AccessError};
-use crate::attempt_end::End;
-use crate::cow_map::Set;
-use crate::feature_level::MARKET;
-use crate::ids::WorkerId;
-use crate::reputation::{drawn_back, hours};
+use crate::basics::cow_map::Set;
+use crate::basics::feature_level::MARKET;
+use crate::basics::ids::WorkerId;
+use crate::jobs::attempt_end::End;
 use crate::state::state_without_load;
 use crate::trust::Departed;
-use crate::worker::{REPUTATION_START, Worker, WorkerState};
+use crate::workers::reputation::{drawn_back, hours};
+use crate::workers::worker::{REPUTATION_START, Worker, WorkerState};
 
 impl Applier<'_> {
     /// Also ends a block.

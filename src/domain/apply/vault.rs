@@ -1,12 +1,12 @@
-//! Commands on the [vault](crate::vault): the choice of one, readings, and rounds.
+//! Commands on the [vault](crate::money::vault): the choice of one, readings, and rounds.
 
 mod deposits;
 mod payees;
 
 use super::Applier;
+use crate::basics::feature_level::Rule;
 use crate::command::{Applied, Rejection, Reply};
-use crate::feature_level::Rule;
-use crate::vault::{Head, Reading, Vault, VaultCommand, VaultId, WEEK_MS};
+use crate::money::vault::{Head, Reading, Vault, VaultCommand, VaultId, WEEK_MS};
 use crate::{JobId, Price, Timestamp};
 
 use deposits::Assign;

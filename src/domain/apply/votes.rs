@@ -8,17 +8,17 @@ use std::sync::Arc;
 
 use super::Applier;
 use super::jobs::start;
+use crate::basics::feature_level::MARKET;
+use crate::basics::ids::{Digest, JobId};
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Reply};
-use crate::extension::JobExtension;
-use crate::feature_level::MARKET;
-use crate::ids::{Digest, JobId};
-use crate::job::{Cause, Job, JobError, JobState};
-use crate::matching::may_win;
-use crate::reputation::{Fact, is_banned, is_late};
-use crate::retry_delay::retry_delay_ms;
-use crate::run::{EXTRA_RUNS_MAX, Run, Tally, Vote};
-use crate::time::Timestamp;
-use crate::worker::{Liveness, Worker};
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{Cause, Job, JobError, JobState};
+use crate::jobs::retry_delay::retry_delay_ms;
+use crate::jobs::run::{EXTRA_RUNS_MAX, Run, Tally, Vote};
+use crate::workers::matching::may_win;
+use crate::workers::reputation::{Fact, is_banned, is_late};
+use crate::workers::worker::{Liveness, Worker};
 
 impl Applier<'_> {
     /// Records the vote of a run, and decides the job if possible. `output` has the bytes of an inline output.

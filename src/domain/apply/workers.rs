@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::access::AccessError;
-use crate::attempt_end::{End, LOST};
-use crate::chain::Felt;
+use crate::basics::felt::Felt;
+use crate::basics::ids::{JobId, WorkerId};
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::{JobId, WorkerId};
-use crate::job::{Cause, JobError};
+use crate::jobs::attempt_end::{End, LOST};
+use crate::jobs::job::{Cause, JobError};
 use crate::journal::Event;
-use crate::reputation::{self, Fact, Rules};
 use crate::state::state_without_load;
-use crate::worker::{Capabilities, Liveness, Location, REPUTATION_START, Worker, WorkerState};
+use crate::workers::reputation::{self, Fact, Rules};
+use crate::workers::worker::{Capabilities, Liveness, Location, REPUTATION_START, Worker, WorkerState};
 
 /// Reason given when a worker leaves.
 const UNREGISTERED: &str = "it was unregistered";

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
-use crate::checkpoints;
-use crate::container::{IMAGE_OPTIONS, is_image_allowed, pull_secs};
-use crate::dependencies::OutputsOf;
-use crate::extension::find_extension;
-use crate::ids::Digest;
-use crate::job::{Job, JobSpec};
-use crate::matching::Requirement;
-use crate::run::Run;
+use crate::basics::ids::Digest;
+use crate::jobs::checkpoints;
+use crate::jobs::container::{IMAGE_OPTIONS, is_image_allowed, pull_secs};
+use crate::jobs::dependencies::OutputsOf;
+use crate::jobs::extension::find_extension;
+use crate::jobs::job::{Job, JobSpec};
+use crate::jobs::run::Run;
 use crate::trust::Standing;
-use crate::worker::Capabilities;
+use crate::workers::matching::Requirement;
+use crate::workers::worker::Capabilities;
 
 /// The URI of an input that is a stored file, and its scheme.
 pub const URI: &str = "ciro:";
@@ -172,8 +172,8 @@ impl Capabilities {
             (Requirement::SaveEverySecs, checkpoints::FEATURE, spec.saves()),
             (Requirement::SaveEverySecs, checkpoints::PARTS, spec.has_split_checkpoint()),
             (Requirement::SaveEverySecs, checkpoints::GRACE, spec.save_grace_secs().is_some()),
-            (Requirement::SaveEverySecs, crate::project_run::FEATURE, spec.is_run()),
-            (Requirement::Preemptible, crate::shares::PREEMPT_FEATURE, spec.is_preemptible()),
+            (Requirement::SaveEverySecs, crate::jobs::project_run::FEATURE, spec.is_run()),
+            (Requirement::Preemptible, crate::market::shares::PREEMPT_FEATURE, spec.is_preemptible()),
         ];
         if let Some((field, feature, _)) =
             needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))

@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{FileKey, Files};
-use crate::ids::{JobId, WorkerId};
-use crate::time::Timestamp;
+use crate::basics::ids::{JobId, WorkerId};
+use crate::basics::time::Timestamp;
 
 /// An output for which the cluster had no room when its job completed. The leader copies it later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

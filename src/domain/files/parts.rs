@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{File, FileKey, FileRef, Files, Kind, Place};
-use crate::ids::Digest;
+use crate::basics::ids::Digest;
 use crate::state::State;
 
 pub const PARTS_MAX: usize = 512;

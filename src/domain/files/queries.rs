@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::{File, FileError, FileKey, Files, Kind, OUTPUT_SAFE_MS, Owner, Place, SECRETS_WAIT_MS};
-use crate::feature_level::{MARKET, Rule};
-use crate::ids::JobId;
-use crate::job::Job;
+use crate::basics::feature_level::{MARKET, Rule};
+use crate::basics::ids::JobId;
+use crate::basics::time::Timestamp;
+use crate::jobs::job::Job;
 use crate::state::State;
-use crate::time::Timestamp;
 
 impl State {
     pub fn files(&self) -> &Files {

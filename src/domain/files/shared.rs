@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::job_inputs::{ATTACHMENTS_MAX, Attachment, is_attachment_name};
 use crate::JobSpec;
-use crate::extension::find_extension;
+use crate::jobs::extension::find_extension;
 
 /// The feature of workers that take such files.
 pub const FEATURE: &str = "shared";

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Digest, NodeId};
+use crate::basics::ids::{Digest, NodeId};
 
 /// Changes of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

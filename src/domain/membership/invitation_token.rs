@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::ids::Digest;
+use crate::basics::ids::Digest;
 
 use super::{ADDRESS_MAX, MEMBERS_MAX};
 

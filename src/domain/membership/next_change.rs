@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{CurrentRole, DesiredRole, MemberRecord, Members};
-use crate::ids::NodeId;
+use crate::basics::ids::NodeId;
 
 /// A step that changes Raft's membership.
 #[derive(Clone, Debug, PartialEq, Eq)]

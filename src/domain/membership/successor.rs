@@ -4,8 +4,8 @@
 //! need a larger majority with no more nodes alive.
 
 use super::{CurrentRole, DesiredRole, MemberRecord, Members, MembershipCommand};
-use crate::ids::NodeId;
-use crate::time::Timestamp;
+use crate::basics::ids::NodeId;
+use crate::basics::time::Timestamp;
 
 impl Members {
     /// The command that takes the vote from a dead voter, if there are more than `expected` voters and one of them

@@ -8,13 +8,13 @@ use crate::access::{
     WorkerInvitation,
 };
 use crate::apply::Position;
-use crate::archive::Archived;
+use crate::basics::feature_level::{ACCESS, FIRST, RUNS};
+use crate::basics::ids::Digest;
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
-use crate::feature_level::{ACCESS, FIRST, RUNS};
-use crate::ids::Digest;
-use crate::kafka::Partition;
+use crate::jobs::ssh::{AUDITED_MAX, AUDITED_PER_CALLER_MAX};
+use crate::journal::kafka::Partition;
 use crate::membership::MembershipCommand;
-use crate::ssh::{AUDITED_MAX, AUDITED_PER_CALLER_MAX};
+use crate::state::archive::Archived;
 use crate::{JobId, State, Timestamp};
 
 const DAY: u64 = 86_400_000;

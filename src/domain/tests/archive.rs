@@ -3,15 +3,15 @@
 use super::chain::{Cluster, item, landed, target};
 use super::fixture::{SMALL, bytes, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
-use crate::archive::{Archived, Damage, HEAD, LENGTH_MAX, Retain, SealedSegment, Segment, head, index, record};
-use crate::chain::{ChainCommand, Confirmation, JobStage, Policy, Stage};
+use crate::basics::ids::{Digest, JobId, Price};
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
-use crate::ids::{Digest, JobId, Price};
-use crate::job::{JobSpec, JobState};
+use crate::jobs::job::{JobSpec, JobState};
 use crate::journal::Sink;
-use crate::snapshot;
+use crate::money::chain::{ChainCommand, Confirmation, JobStage, Policy, Stage};
 use crate::state::State;
-use crate::time::Timestamp;
+use crate::state::archive::{Archived, Damage, HEAD, LENGTH_MAX, Retain, SealedSegment, Segment, head, index, record};
+use crate::state::snapshot;
 
 fn apply(state: &mut State, command: Command) -> Reply {
     let index = state.applied() + 1;

@@ -5,15 +5,16 @@
 use super::fixture::{bytes, check, complete, fail, job, reread, resident_bytes, spec, submit, worker};
 use crate::access::ClientId;
 use crate::apply::Position;
-use crate::archive::Retain;
-use crate::batches::{BatchCommand, BatchKey, Entry, LIST_BYTES, Outdated, Outdating, Stage, digest_of};
-use crate::calls::{CallsNote, MapSize};
+use crate::basics::feature_level::{OFFERS, PEOPLE};
 use crate::command::Reply;
-use crate::dependencies::{ChildCommand, OutputsOf};
-use crate::extension::JobExtension;
-use crate::feature_level::{OFFERS, PEOPLE};
-use crate::job::{JobSpec, Source};
-use crate::{Command, Digest, JobId, LogEntry, Price, Rejection, State, fixtures};
+use crate::jobs::batches::{BatchCommand, BatchKey, Entry, LIST_BYTES, Outdated, Outdating, Stage, digest_of};
+use crate::jobs::calls::{CallsNote, MapSize};
+use crate::jobs::dependencies::{ChildCommand, OutputsOf};
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{JobSpec, Source};
+use crate::state::archive::Retain;
+use crate::testing::fixtures;
+use crate::{Command, Digest, JobId, LogEntry, Price, Rejection, State};
 
 const DAY_MS: u64 = 86_400_000;
 

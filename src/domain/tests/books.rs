@@ -9,16 +9,16 @@ use super::fixture::{complete, job, register, reread, spec, submit, worker};
 use super::ledger::{amounts, apply, assign, cluster, credit};
 use super::vault::{World, alice};
 use crate::access::{AccessCommand, Caller, Identity};
-use crate::books::payouts::{NewPayment, Payee, PaymentId};
-use crate::books::statements::{Cause, ENTRIES_MAX, MONTHS_KEPT, Sheet};
-use crate::books::{BalanceChange, BooksCommand, Month};
+use crate::apply::restore::Sinks;
+use crate::basics::feature_level::OFFERS;
 use crate::command::Reply;
-use crate::currency::Currency;
-use crate::extension::WorkerExtension;
-use crate::feature_level::OFFERS;
-use crate::fixtures::payee;
-use crate::matching::{ACCEPTS_CREDIT, ONLY_SETTLED, may_win};
-use crate::restore::Sinks;
+use crate::jobs::extension::WorkerExtension;
+use crate::money::books::payouts::{NewPayment, Payee, PaymentId};
+use crate::money::books::statements::{Cause, ENTRIES_MAX, MONTHS_KEPT, Sheet};
+use crate::money::books::{BalanceChange, BooksCommand, Month};
+use crate::money::currency::Currency;
+use crate::testing::fixtures::payee;
+use crate::workers::matching::{ACCEPTS_CREDIT, ONLY_SETTLED, may_win};
 use crate::{Applied, Command, Digest, Price, State};
 
 const DAY_SECS: u64 = 86_400;
@@ -119,7 +119,7 @@ fn two_years_are_kept_and_a_clock_that_jumps_ten_years_drops_one_month() {
 
 #[test]
 fn the_states_of_the_last_release_keep_their_balances_and_open_their_statements_with_them() {
-    let mut stored = &include_bytes!("../formats/level5.state")[..];
+    let mut stored = &include_bytes!("samples/level5.state")[..];
     let mut with_reservations = 0;
     while !stored.is_empty() {
         let mut state = State::read_from(&mut stored).unwrap();
@@ -131,7 +131,7 @@ fn the_states_of_the_last_release_keep_their_balances_and_open_their_statements_
             let _ = apply(&mut state, Command::Cancel { job, reason: String::new() });
         }
         let (sheet, is) = (this_month(&state), state.balance(alice()));
-        let unspent = |it: crate::ledger::Balance| (it.available.0 + it.reserved.0 + it.withdrawing.0) as i128;
+        let unspent = |it: crate::money::ledger::Balance| (it.available.0 + it.reserved.0 + it.withdrawing.0) as i128;
         assert_eq!((sheet.opening, sheet.closing()), (unspent(was), unspent(is)));
     }
     assert!(with_reservations > 0);

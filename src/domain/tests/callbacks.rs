@@ -2,12 +2,12 @@
 
 use super::fixture::{SMALL, check, complete, fail, job, keep, register, reread, spec, submit, worker};
 use crate::apply::Position;
-use crate::callback::{CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback};
+use crate::basics::ids::{Digest, Price};
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Reply};
-use crate::ids::{Digest, Price};
-use crate::job::{JobSpec, JobState};
+use crate::jobs::callback::{CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback};
+use crate::jobs::job::{JobSpec, JobState};
 use crate::state::{Limits, State};
-use crate::time::Timestamp;
 
 /// Larger limits than [`SMALL`], except for callbacks.
 const ROOMY: Limits = Limits { backlog: 50, backlog_bytes: 1 << 20, finished: 50, finished_bytes: 1 << 20, ..SMALL };

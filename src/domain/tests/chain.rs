@@ -2,17 +2,18 @@
 
 use super::fixture::{SMALL, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
-use crate::chain::{
-    Block, Bounds, Call, ChainCommand, Confirmation, FELTS_MAX, Felt, JobStage, Landed, PENDING_MAX, Payment, Policy,
-    SettlementTarget, SettlementTerms, Stage, SubmittedJob, TRACKED_MAX, Transaction, U256,
-};
+use crate::basics::feature_level::ACCESS;
+use crate::basics::felt::{Felt, U256};
+use crate::basics::ids::{JobId, Price};
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
-use crate::feature_level::ACCESS;
-use crate::ids::{JobId, Price};
-use crate::job::{JobState, Source};
+use crate::jobs::job::{JobState, Source};
 use crate::journal::Sink;
+use crate::money::chain::{
+    Block, Bounds, Call, ChainCommand, Confirmation, FELTS_MAX, JobStage, Landed, PENDING_MAX, Payment, Policy,
+    SettlementTarget, SettlementTerms, Stage, SubmittedJob, TRACKED_MAX, Transaction,
+};
 use crate::state::State;
-use crate::time::Timestamp;
 
 pub(super) fn felt(n: u64) -> Felt {
     Felt::from(n)

@@ -4,16 +4,17 @@ use proptest::prelude::*;
 
 use super::fixture::{job, register, worker};
 use crate::apply::Position;
-use crate::check::{CheckOf, Checking};
-use crate::container::{Container, ImageOptions};
-use crate::dependencies::OutputsOf;
-use crate::extension::{JobExtension, WorkerExtension};
 use crate::files::{AcceptedInputs, Attachment, FileRef};
-use crate::matching::{class, count_obstacles, may_win, obstacles};
-use crate::models::{ModelPath, ModelRequest};
-use crate::resources::Resources;
+use crate::jobs::container::{Container, ImageOptions};
+use crate::jobs::dependencies::OutputsOf;
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::models::{ModelPath, ModelRequest};
+use crate::jobs::resources::Resources;
+use crate::testing::fixtures;
 use crate::trust::WorkerChoice;
-use crate::{Digest, JobSpec, LogEntry, State, Timestamp, Worker, fixtures};
+use crate::trust::check::{CheckOf, Checking};
+use crate::workers::matching::{class, count_obstacles, may_win, obstacles};
+use crate::{Digest, JobSpec, LogEntry, State, Timestamp, Worker};
 
 const FILE: FileRef = FileRef { sha256: Digest([1; 32]), size: 1 };
 
@@ -25,7 +26,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
     let resources = E::Resources(Resources { millicpus: 1_000, ram_mb: 1, gpus: is_other.into() });
     let outputs = OutputsOf { name: name.clone(), jobs: [job(1)].into(), is_directory: is_other };
     let check_of = CheckOf { job: job(1), lot: 1, claimed: is_other.then_some(FILE), repeats: None };
-    let labels = crate::project_run::Labels { project: name.clone(), command: name.clone() };
+    let labels = crate::jobs::project_run::Labels { project: name.clone(), command: name.clone() };
     vec![
         vec![E::Name(name.as_str().into()), E::Map(name.as_str().into()), E::Stages([].into())],
         vec![E::DisconnectGraceSecs(1), E::ExitIsFinal, E::KeepWarmSecs(1)],
@@ -37,7 +38,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![resources.clone(), E::GpuModel(name.as_str().into())],
         vec![
             resources.clone(),
-            E::Cuda(crate::cuda::CudaNeeds {
+            E::Cuda(crate::jobs::cuda::CudaNeeds {
                 cuda: "12".parse().ok(),
                 accepts_undeclared: is_other,
                 ..Default::default()
@@ -56,7 +57,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::SaveEverySecs(1), if is_other { E::SaveGraceSecs(1) } else { E::SplitCheckpoint }],
         vec![E::SaveEverySecs(1), if is_other { E::NotResumable } else { E::Run(labels.into()) }],
         vec![E::SaveEverySecs(1), E::Preemptible],
-        vec![E::Metered, E::Ssh(crate::ssh::Ssh::ALL[usize::from(is_other)])],
+        vec![E::Metered, E::Ssh(crate::jobs::ssh::Ssh::ALL[usize::from(is_other)])],
         vec![E::Model(ModelRequest { name, path: ModelPath::Chat }.into())],
     ]
 }

@@ -2,7 +2,7 @@
 
 use proptest::prelude::{ProptestConfig, Strategy, any, prop, prop_assert, prop_assert_eq, proptest};
 
-use crate::clearing::{Edge, Slots, clear};
+use crate::market::clearing::{Edge, Slots, clear};
 
 /// The worker of each job. Arrangements are compared by which jobs are placed, in order, and then by cost.
 type Arrangement = Vec<Option<usize>>;

@@ -6,11 +6,12 @@ use super::fixture::{check, complete, fail, job, keep, reread, spec, submit, wor
 use crate::access::ClientId;
 use crate::apply::Position;
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
-use crate::dependencies::{ChildCommand, OutputsOf, PARENT_FAILED, PARENT_LOST, ParentOutput, Verdict};
-use crate::extension::{JobExtension, WorkerExtension};
 use crate::files::{AcceptedInputs, FileCommand};
-use crate::job::{JobSpec, JobState, Retry, Source};
-use crate::{Digest, JobId, Price, State, Timestamp, fixtures};
+use crate::jobs::dependencies::{ChildCommand, OutputsOf, PARENT_FAILED, PARENT_LOST, ParentOutput, Verdict};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::{JobSpec, JobState, Retry, Source};
+use crate::testing::fixtures;
+use crate::{Digest, JobId, Price, State, Timestamp};
 
 fn start() -> State {
     let mut state = fixtures::state_with_waiting_slots(worker(1), 16, 1);

@@ -4,14 +4,16 @@ use proptest::prelude::*;
 
 use super::fixture;
 use crate::apply::Position;
-use crate::chain::{Confirmation, Felt, Policy, SettlementTerms};
+use crate::basics::feature_level::{ACCESS, EXTENSIONS};
+use crate::basics::felt::Felt;
 use crate::command::{Command, LogEntry, Rejection, Reply, Submit};
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::feature_level::{ACCESS, EXTENSIONS};
-use crate::job::{JobSpec, JobState, Source};
-use crate::reputation::{BAN_BELOW, FLOOR};
-use crate::worker::{Capabilities, REPUTATION_START};
-use crate::{Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::{JobSpec, JobState, Source};
+use crate::money::chain::{Confirmation, Policy, SettlementTerms};
+use crate::testing::fixtures;
+use crate::workers::reputation::{BAN_BELOW, FLOOR};
+use crate::workers::worker::{Capabilities, REPUTATION_START};
+use crate::{Digest, JobId, PeerId, Price, State, Timestamp, WorkerId};
 
 const JOB: JobId = JobId([1; 16]);
 const WORKER: WorkerId = PeerId([1; 32]);

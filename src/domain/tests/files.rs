@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::fixture::{self, job, worker};
 use crate::access::{AccessCommand, ClientId};
 use crate::apply::Position;
-use crate::archive::Retain;
 use crate::command::{Command, LogEntry, Rejection, Reply, Submit};
-use crate::dependencies::{ChildCommand, EndedParent, OutputsOf, ParentOutput};
-use crate::extension::JobExtension;
 use crate::files::{Copies, FileCommand, FileError, FileKey, FileRef, Kind, Quotas, Removals, URI};
-use crate::job::{Input, JobSpec, JobState, Source};
-use crate::{Digest, PeerId, Price, State, Timestamp, fixtures};
+use crate::jobs::dependencies::{ChildCommand, EndedParent, OutputsOf, ParentOutput};
+use crate::jobs::extension::JobExtension;
+use crate::jobs::job::{Input, JobSpec, JobState, Source};
+use crate::state::archive::Retain;
+use crate::testing::fixtures;
+use crate::{Digest, PeerId, Price, State, Timestamp};
 
 struct Cluster(State);
 
@@ -48,7 +49,7 @@ impl Cluster {
     fn after(&mut self, ms: u64, command: impl Into<Command>) -> Reply {
         let (position, at) = (Position { index: self.0.applied() + 1, term: 1 }, self.0.now().after_ms(ms));
         let reply = self.0.apply(position, &LogEntry { at, commands: vec![command.into()] }).remove(0);
-        crate::invariants::check(&fixture::reread(&self.0));
+        crate::testing::invariants::check(&fixture::reread(&self.0));
         reply
     }
 

@@ -1,14 +1,14 @@
 //! Shared helpers of the tests.
 
-pub(super) use crate::fixtures::bytes;
-pub(super) use crate::invariants::check;
+pub(super) use crate::testing::fixtures::bytes;
+pub(super) use crate::testing::invariants::check;
 
+use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::command::{Command, Complete, Fail, Submit};
-use crate::fixtures;
-use crate::ids::{Digest, JobId, WorkerId};
-use crate::job::{Input, JobSpec, JobState, Source};
+use crate::jobs::job::{Input, JobSpec, JobState, Source};
 use crate::state::{LIMITS, Limits, State};
-use crate::worker::{Capabilities, Location};
+use crate::testing::fixtures;
+use crate::workers::worker::{Capabilities, Location};
 
 /// Limits that a short test can reach.
 pub(super) const SMALL: Limits = Limits {

@@ -1,9 +1,9 @@
 //! Tests that the formats of all feature levels stay readable.
 //!
-//! `src/domain/formats/level1.txt` has one command per line, encoded and as text; `level1.state` is a state,
+//! `src/domain/tests/samples/level1.txt` has one command per line, encoded and as text; `level1.state` is a state,
 //! `level1.segment` a segment of the archive. The files of later levels have what each of them added.
 //! `UPDATE_GOLDENFILES=1 cargo unit ciro-domain formats` writes missing files. Existing ones stay: a change of a format
-//! needs a new level, see [`crate::feature_level`].
+//! needs a new level, see [`crate::basics::feature_level`].
 
 mod level3;
 mod level4;
@@ -22,18 +22,18 @@ use super::fixture::{SMALL, bytes, check, job, worker};
 use super::properties::record;
 use crate::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Right};
 use crate::apply::Position;
-use crate::archive::{Retain, head, seal};
-use crate::chain::{Block, ChainCommand, Stage};
+use crate::basics::feature_level::{ACCESS, FIRST};
+use crate::basics::ids::Digest;
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry};
-use crate::feature_level::{ACCESS, FIRST};
-use crate::ids::Digest;
-use crate::kafka::Partition;
+use crate::journal::kafka::Partition;
 use crate::membership;
-use crate::reputation::Rules;
+use crate::money::chain::{Block, ChainCommand, Stage};
 use crate::state::State;
-use crate::time::Timestamp;
+use crate::state::archive::{Retain, head, seal};
+use crate::workers::reputation::Rules;
 
-const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/formats");
+const DIR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/samples");
 
 /// Number of samples of each kind of command.
 const EACH: usize = 3;

@@ -1,4 +1,4 @@
-//! Golden tests: the scripts in `src/domain/golden`, each with its expected output.
+//! Golden tests: the scripts in `src/domain/tests/stories`, each with its expected output.
 //!
 //! A line is one command, applied as one log record, or one query of the state. `UPDATE_GOLDENFILES=1 cargo test
 //! golden` rewrites the output; review the difference. Jobs are `j1`…, workers `w1`…; times are `300ms`, `31s`,
@@ -20,17 +20,17 @@ use self::arguments::{
 };
 use super::fixture::{check, complete, fail, job, keep, reread, worker};
 use crate::apply::Position;
+use crate::basics::ids::{JobId, Price, WorkerId};
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Reply};
-use crate::ids::{JobId, Price, WorkerId};
-use crate::job::{Job, JobState};
+use crate::jobs::job::{Job, JobState};
+use crate::jobs::retry_delay::retry_delay_ms;
+use crate::jobs::run::{Run, Vote};
 use crate::journal::Event;
-use crate::matching::misfits;
-use crate::reputation::{Change, RULES, Rules};
-use crate::retry_delay::retry_delay_ms;
-use crate::run::{Run, Vote};
 use crate::state::{LIMITS, State};
-use crate::time::Timestamp;
-use crate::worker::Liveness;
+use crate::workers::matching::misfits;
+use crate::workers::reputation::{Change, RULES, Rules};
+use crate::workers::worker::Liveness;
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
 
@@ -395,7 +395,7 @@ fn told_of(reply: Option<&Reply>) -> Option<(Option<JobId>, Option<WorkerId>)> {
 }
 
 fn run_script(name: &str) {
-    let path = format!("{}/golden/{name}", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/tests/stories/{name}", env!("CARGO_MANIFEST_DIR"));
     goldenscript::run(&mut Story { state: State::within(LIMITS), at: 0, term: 1 }, path).unwrap();
 }
 
@@ -405,7 +405,7 @@ macro_rules! golden_tests {
 
         #[test]
         fn every_script_has_a_test() {
-            let mut names: Vec<String> = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/golden"))
+            let mut names: Vec<String> = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stories"))
                 .unwrap()
                 .map(|entry| entry.unwrap().file_name().into_string().unwrap())
                 .collect();

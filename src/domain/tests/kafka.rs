@@ -2,14 +2,14 @@
 
 use super::fixture::{SMALL, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
+use crate::basics::ids::{JobId, Price};
+use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Rejection, Reply, Submit};
-use crate::ids::{JobId, Price};
-use crate::job::JobState;
+use crate::jobs::job::JobState;
+use crate::journal::kafka::{DeadLetter, Header, Ingest, Ingested, IntakeItem, Item, OutputTopic, Partition};
+use crate::journal::sink_backlog::{Backlog, Limit};
 use crate::journal::{Event, Sink};
-use crate::kafka::{DeadLetter, Header, Ingest, Ingested, IntakeItem, Item, OutputTopic, Partition};
-use crate::sink_backlog::{Backlog, Limit};
 use crate::state::State;
-use crate::time::Timestamp;
 
 pub(super) fn partition(number: u8) -> Partition {
     Partition { topic: "jobs".into(), number: number.into() }

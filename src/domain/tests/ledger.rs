@@ -3,13 +3,14 @@
 use super::fixture::{complete, job, register, spec, submit, worker};
 use crate::access::{AccessCommand, ClientId, Right, TokenId};
 use crate::apply::Position;
-use crate::check::Check;
+use crate::basics::feature_level::{BILLS, OFFERS};
 use crate::command::Reply;
-use crate::extension::JobExtension;
-use crate::feature_level::{BILLS, OFFERS};
-use crate::lots::LotCommand;
+use crate::jobs::extension::JobExtension;
 use crate::state::{LIMITS, Limits};
-use crate::{Applied, Command, Digest, JobId, JobSpec, JobState, LogEntry, Price, State, fixtures, invariants};
+use crate::testing::{fixtures, invariants};
+use crate::trust::check::Check;
+use crate::trust::lots::LotCommand;
+use crate::{Applied, Command, Digest, JobId, JobSpec, JobState, LogEntry, Price, State};
 
 const TRUSTED: u8 = 1;
 const STRANGER: u8 = 2;

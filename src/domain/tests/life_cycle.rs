@@ -14,10 +14,11 @@ use std::collections::BTreeSet;
 pub(super) use self::generator::Dice;
 use self::generator::Generator;
 use crate::apply::Position;
+use crate::apply::restore::Sinks;
+use crate::basics::feature_level::{FIRST, NEWEST};
 use crate::command::Reply;
-use crate::feature_level::{FIRST, NEWEST};
-use crate::restore::Sinks;
-use crate::{Digest, Job, LogEntry, State, invariants};
+use crate::testing::invariants;
+use crate::{Digest, Job, LogEntry, State};
 
 /// Log entries of one history.
 const ENTRIES: u64 = 300;

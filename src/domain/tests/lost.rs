@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use super::fixture::{job, register, spec, submit, worker};
 use crate::apply::Position;
-use crate::auction::{Bid, Bidder};
+use crate::basics::ids::{Price, WorkerId};
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry};
-use crate::ids::{Price, WorkerId};
-use crate::job::{JobSpec, Requirements};
-use crate::matching::CurrentLoad;
-use crate::refusal::AwardRefusal;
+use crate::jobs::job::{JobSpec, Requirements};
+use crate::market::auction::{Bid, Bidder};
+use crate::market::refusal::AwardRefusal;
+use crate::market::unplaced::{BIDS_MAX, UnplacedRound, Why, lost, single_changes};
 use crate::state::State;
-use crate::time::Timestamp;
-use crate::unplaced::{BIDS_MAX, UnplacedRound, Why, lost, single_changes};
+use crate::workers::matching::CurrentLoad;
 
 fn state(commands: Vec<Command>) -> State {
     let mut state = State::default();
@@ -114,9 +114,9 @@ fn the_smallest_single_change_is_found_for_each_requirement() {
 
 #[test]
 fn only_present_workers_make_a_crowd() {
-    let levels = (2..=crate::feature_level::MARKET).map(|to| Command::RaiseLevel { to });
+    let levels = (2..=crate::basics::feature_level::MARKET).map(|to| Command::RaiseLevel { to });
     let mut commands = Vec::from_iter(levels.chain((0..65).map(|number| register(worker(number), 1))));
-    let offline = Command::SetLiveness { worker: worker(7), liveness: crate::worker::Liveness::Offline };
+    let offline = Command::SetLiveness { worker: worker(7), liveness: crate::workers::worker::Liveness::Offline };
     for (command, is_crowd) in [(register(worker(7), 2), true), (offline, false), (register(worker(7), 2), true)] {
         commands.push(command);
         assert_eq!(state(commands.clone()).is_crowd(), is_crowd);

@@ -7,16 +7,16 @@ use proptest::prelude::{Just, ProptestConfig, Strategy, prop, prop_assert, prop_
 
 use super::fixture::{check, complete, fail, job, register, spec, submit, worker};
 use crate::apply::Position;
-use crate::auction::{Bid, Bidder, Evidence, Fate, PackedEvidence, Win, award, passed_over, verify};
+use crate::basics::ids::{JobId, Price, WorkerId};
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry};
-use crate::ids::{JobId, Price, WorkerId};
-use crate::job::{Job, JobSpec};
-use crate::matching::{CurrentLoad, count_obstacles, fits, misfits};
-use crate::reputation::{Fact, RULES, Rules, rate};
-use crate::score::{Policy, Weights};
+use crate::jobs::job::{Job, JobSpec};
+use crate::market::auction::{Bid, Bidder, Evidence, Fate, PackedEvidence, Win, award, passed_over, verify};
+use crate::market::score::{Policy, Weights};
 use crate::state::State;
-use crate::time::Timestamp;
-use crate::worker::{Location, Worker};
+use crate::workers::matching::{CurrentLoad, count_obstacles, fits, misfits};
+use crate::workers::reputation::{Fact, RULES, Rules, rate};
+use crate::workers::worker::{Location, Worker};
 
 fn state(commands: Vec<Command>) -> State {
     let mut state = State::default();

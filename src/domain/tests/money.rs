@@ -2,17 +2,18 @@
 
 use super::chain::{Cluster, felt, item, landed, target};
 use super::fixture::{SMALL, complete, fail, job, register, spec, submit, worker};
-use crate::auction::{self, Bid, Bidder};
-use crate::chain::{
-    Block, Call, ChainCommand, Confirmation, ESCROW_LOW, JobStage, Payment, Policy, SettlementTarget, SettlementTerms,
-    Stage, SubmittedJob, U256,
-};
+use crate::basics::felt::U256;
+use crate::basics::ids::{JobId, Price};
 use crate::command::{Applied, Command, Rejection, Reply};
-use crate::ids::{JobId, Price};
-use crate::job::{Job, JobState, Source};
+use crate::jobs::job::{Job, JobState, Source};
 use crate::journal::Sink;
-use crate::matching::obstacles;
+use crate::market::auction::{self, Bid, Bidder};
+use crate::money::chain::{
+    Block, Call, ChainCommand, Confirmation, ESCROW_LOW, JobStage, Payment, Policy, SettlementTarget, SettlementTerms,
+    Stage, SubmittedJob,
+};
 use crate::state::State;
+use crate::workers::matching::obstacles;
 
 fn claim(cluster: &mut Cluster, target: SettlementTarget) -> Reply {
     cluster.act(ChainCommand::RaiseEpoch { target, least: 0 })

@@ -8,11 +8,11 @@ use crate::access::{
     AccessCommand, AccessError, Caller, ClientId, Decided, Identity, Premises, REFUSED_KEYS_MAX, RefusedKeys, Right,
     WriteKey,
 };
-use crate::books::payouts::{NewPayment, Payee, PaymentId};
-use crate::books::{BalanceChange, BooksCommand};
-use crate::feature_level::{PEOPLE, RUNS};
-use crate::fixtures::payee;
-use crate::ledger::{Binding, PrepaidToken};
+use crate::basics::feature_level::{PEOPLE, RUNS};
+use crate::money::books::payouts::{NewPayment, Payee, PaymentId};
+use crate::money::books::{BalanceChange, BooksCommand};
+use crate::money::ledger::{Binding, PrepaidToken};
+use crate::testing::fixtures::payee;
 use crate::{Applied, Command, Digest, JobId, Price, Rejection, State};
 
 /// A cluster in which alice has the administrator's token 1.
@@ -95,7 +95,7 @@ fn keyed_writes() -> Vec<(Command, Command)> {
     of_bob.client = client.clone();
     let of_bob = Command::Access(AccessCommand::Create(of_bob));
     let mut child = spec(b"");
-    child.set_extension(crate::extension::JobExtension::After([job(1)].into()));
+    child.set_extension(crate::jobs::extension::JobExtension::After([job(1)].into()));
     vec![
         (books(BooksCommand::RecordPayment(payment)), correction(to, 5, "earned")),
         (correction(to, -5, "key"), correction(to, 5, "earned")),

@@ -11,18 +11,18 @@ use super::chain::{felt, item, landed, target, transaction};
 use super::fixture::{SMALL, bytes, check, complete, fail, job, register, reread, spec, submit, worker};
 use super::kafka::{letter, partition};
 use crate::apply::Position;
-use crate::archive::Retain;
-use crate::callback::CallbackOutcome;
-use crate::chain::{Block, ChainCommand, Confirmation, JobStage, Landed, Policy, SettlementTerms, Stage};
+use crate::basics::ids::{JobId, Price};
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry, Rejection, Reply};
-use crate::ids::{JobId, Price};
-use crate::invariants::check_step;
-use crate::job::{Job, JobState, Retry};
+use crate::jobs::callback::CallbackOutcome;
+use crate::jobs::job::{Job, JobState, Retry};
+use crate::journal::kafka::{Ingest, IntakeItem, Item};
 use crate::journal::{Event, Sink};
-use crate::kafka::{Ingest, IntakeItem, Item};
+use crate::money::chain::{Block, ChainCommand, Confirmation, JobStage, Landed, Policy, SettlementTerms, Stage};
 use crate::state::State;
-use crate::time::Timestamp;
-use crate::worker::Liveness;
+use crate::state::archive::Retain;
+use crate::testing::invariants::check_step;
+use crate::workers::worker::Liveness;
 
 /// Numbers that become one record: the step of the clock, and the commands.
 pub(super) type Draft = (i16, Vec<[u8; 6]>);

@@ -4,17 +4,17 @@ use proptest::prelude::{ProptestConfig, any, prop, prop_assert, prop_assert_eq, 
 
 use super::fixture::{check, complete, register, spec, submit, worker};
 use crate::apply::Position;
-use crate::chain::{Confirmation, Policy, SettlementTerms};
+use crate::basics::ids::{JobId, Price};
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry, Rejection, Submit};
-use crate::fair_queueing::EVEN_AWARDS;
-use crate::ids::{JobId, Price};
-use crate::job::{Job, JobSpec, Requirements, Source};
-use crate::matching::{class, count_obstacles, may_win, obstacles};
-use crate::queue::{ScanCursor, URGENT_EVERY};
-use crate::queue_key::AGE_MS;
-use crate::queue_position::{EXACT, QueuePosition};
+use crate::jobs::job::{Job, JobSpec, Requirements, Source};
+use crate::market::fair_queueing::EVEN_AWARDS;
+use crate::market::queue::{ScanCursor, URGENT_EVERY};
+use crate::market::queue_key::AGE_MS;
+use crate::market::queue_position::{EXACT, QueuePosition};
+use crate::money::chain::{Confirmation, Policy, SettlementTerms};
 use crate::state::{LIMITS, Limits, State};
-use crate::time::Timestamp;
+use crate::workers::matching::{class, count_obstacles, may_win, obstacles};
 
 pub(super) fn id(n: u64) -> JobId {
     let mut id = [7; 16];

@@ -5,13 +5,13 @@ use proptest::prelude::{Strategy, any, prop, prop_assert, prop_assert_eq, propte
 use super::fixture::worker;
 use super::market::{bid, clear, market};
 use crate::apply::Position;
-use crate::auction::{Bid, Evidence, Fate, PackedEvidence, Win};
+use crate::basics::ids::Price;
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry};
-use crate::ids::Price;
-use crate::ranking::{BillScale, Bills, MILLIONTHS, Ranking};
-use crate::refusal::AwardRefusal;
-use crate::score::{Policy, Weights};
-use crate::time::Timestamp;
+use crate::market::auction::{Bid, Evidence, Fate, PackedEvidence, Win};
+use crate::market::ranking::{BillScale, Bills, MILLIONTHS, Ranking};
+use crate::market::refusal::AwardRefusal;
+use crate::market::score::{Policy, Weights};
 
 fn billed(worker: u8, price: u128, bill: u128) -> Bid {
     Bid { bills: Bills { expected: bill * MILLIONTHS, scored: bill * MILLIONTHS }, ..bid(0, worker, price, 0) }

@@ -1,16 +1,17 @@
 //! Reserved resources, nominal sizes, and what the failure of a container costs its worker.
 
 use crate::apply::Position;
+use crate::basics::feature_level::{ACCESS, EXTENSIONS};
 use crate::command::{Fail, Reply, Submit};
-use crate::container::{Container, IMAGE_UNAVAILABLE};
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::feature_level::{ACCESS, EXTENSIONS};
 use crate::files::AcceptedInputs;
-use crate::job::{DAY_SECS, Requirements, Source};
-use crate::matching::{class, misfits};
-use crate::resources::{FEATURE, Resources, is_gpu_model};
-use crate::worker::{Capabilities, REPUTATION_START};
-use crate::{Command, Digest, JobId, JobSpec, LogEntry, PeerId, Price, State, WorkerId, fixtures, invariants};
+use crate::jobs::container::{Container, IMAGE_UNAVAILABLE};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::{DAY_SECS, Requirements, Source};
+use crate::jobs::resources::{FEATURE, Resources, is_gpu_model};
+use crate::testing::{fixtures, invariants};
+use crate::workers::matching::{class, misfits};
+use crate::workers::worker::{Capabilities, REPUTATION_START};
+use crate::{Command, Digest, JobId, JobSpec, LogEntry, PeerId, Price, State, WorkerId};
 
 pub(super) const WORKER: WorkerId = PeerId([1; 32]);
 
@@ -148,13 +149,13 @@ fn a_timeout_of_more_than_a_day_needs_level_3() {
 #[test]
 fn a_worker_that_declares_too_little_cuda_is_left_out_and_one_that_declares_none_may_be_accepted() {
     let lack = |driver: &str, capability: &str, accepts_undeclared| {
-        let needs = crate::cuda::CudaNeeds {
+        let needs = crate::jobs::cuda::CudaNeeds {
             cuda: "12.9".parse().ok(),
             compute_capability: "7.5".parse().ok(),
             accepts_undeclared,
         };
         let extensions = driver.parse().map(WorkerExtension::CudaVersion).into_iter().collect();
-        let has = crate::worker::Capabilities {
+        let has = crate::workers::worker::Capabilities {
             cuda_compute_capability: capability.to_owned(),
             extensions,
             ..Default::default()

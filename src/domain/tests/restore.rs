@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use super::chain::{Cluster, item, landed, target};
 use super::fixture::{bytes, check, complete, fail, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
-use crate::chain::{ChainCommand, Confirmation, Policy, Stage};
+use crate::apply::restore::{Error, Sinks, TERMS, Through};
+use crate::basics::ids::{Digest, JobId, Price, WorkerId};
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry, Rejection, Reply};
-use crate::ids::{Digest, JobId, Price, WorkerId};
-use crate::job::{JobSpec, JobState};
+use crate::jobs::job::{JobSpec, JobState};
 use crate::journal::Sink;
-use crate::restore::{Error, Sinks, TERMS, Through};
+use crate::money::chain::{ChainCommand, Confirmation, Policy, Stage};
 use crate::state::State;
-use crate::time::Timestamp;
 
 /// 2026-01-01, in milliseconds.
 const NEW_YEAR: u64 = 1_767_225_600_000;

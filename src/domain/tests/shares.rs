@@ -6,11 +6,11 @@ use super::fixture::{check, register, spec, submit, worker};
 use super::queue::{apply, id, serve};
 use crate::access::ClientId;
 use crate::apply::Position;
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry, Submit};
-use crate::fair_queueing::EVEN_AWARDS;
-use crate::job::{JobSpec, Requirements, Source};
+use crate::jobs::job::{JobSpec, Requirements, Source};
+use crate::market::fair_queueing::EVEN_AWARDS;
 use crate::state::{LIMITS, Limits, State};
-use crate::time::Timestamp;
 
 fn raise(state: &mut State) {
     apply(state, 1, vec![Command::RaiseLevel { to: 2 }, Command::RaiseLevel { to: 3 }]);

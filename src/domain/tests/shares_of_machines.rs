@@ -6,17 +6,19 @@ use super::fixture::{check, complete, reread, spec, submit, worker};
 use super::queue::id;
 use crate::access::{AccessCommand, ClientId, Right, TokenId};
 use crate::apply::Position;
-use crate::checkpoints::{self, SaveCommand};
+use crate::basics::feature_level::NEWEST;
 use crate::command::{Reply, Submit};
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::fair_queueing::EVEN_AWARDS;
-use crate::feature_level::NEWEST;
 use crate::files::FileCommand;
-use crate::job::{Requirements, Source};
-use crate::resources::{self, Resources};
-use crate::shares::{Limit, LimitWait, PREEMPT_FEATURE, ShareCommand, UNLIMITED};
-use crate::worker::Capabilities;
-use crate::{Command, JobSpec, LogEntry, Price, State, Timestamp, fixtures, metering};
+use crate::jobs::checkpoints::{self, SaveCommand};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::{Requirements, Source};
+use crate::jobs::resources::{self, Resources};
+use crate::market::fair_queueing::EVEN_AWARDS;
+use crate::market::shares::{Limit, LimitWait, PREEMPT_FEATURE, ShareCommand, UNLIMITED};
+use crate::money::metering;
+use crate::testing::fixtures;
+use crate::workers::worker::Capabilities;
+use crate::{Command, JobSpec, LogEntry, Price, State, Timestamp};
 
 const HOUR: u64 = 3_600_000;
 

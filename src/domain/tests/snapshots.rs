@@ -4,13 +4,13 @@ use proptest::prelude::{ProptestConfig, any, prop, proptest};
 
 use super::fixture::{bytes, check, complete, job, register, reread, spec, submit, worker};
 use crate::apply::Position;
+use crate::basics::ids::Price;
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry};
-use crate::ids::Price;
-use crate::job::JobSpec;
+use crate::jobs::job::JobSpec;
 use crate::journal::Sink;
-use crate::snapshot::Error;
 use crate::state::State;
-use crate::time::Timestamp;
+use crate::state::snapshot::Error;
 
 /// A state with data in the main sections, and a full frame.
 fn populated() -> State {

@@ -13,9 +13,10 @@ mod votes;
 use super::fixture::{self, job, worker};
 use crate::access::AccessCommand;
 use crate::apply::Position;
-use crate::extension::{JobExtension, WorkerExtension};
 use crate::files::AcceptedInputs;
-use crate::{Command, Job, JobId, JobSpec, JobState, LogEntry, Price, State, Worker, fixtures, invariants};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::testing::{fixtures, invariants};
+use crate::{Command, Job, JobId, JobSpec, JobState, LogEntry, Price, State, Worker};
 
 /// Workers 1 and 2 are trusted, and 3 to 6 are strangers.
 struct Market(State);

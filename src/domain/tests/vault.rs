@@ -6,10 +6,10 @@ use super::fixture::{complete, job, register, reread, spec, submit, worker};
 use super::ledger::{amounts, apply, assign, cluster, credit, run};
 use crate::access::ClientId;
 use crate::apply::Position;
-use crate::fixtures::{self, payee};
-use crate::ledger::Balance;
-use crate::restore::Sinks;
-use crate::vault::{Contents, Figures, Standstill, VaultCommand};
+use crate::apply::restore::Sinks;
+use crate::money::ledger::Balance;
+use crate::money::vault::{Contents, Figures, Standstill, VaultCommand};
+use crate::testing::fixtures::{self, payee};
 use crate::{Applied, Command, Digest, JobState, LogEntry, Price, State};
 
 const WEEK: u64 = 7 * 24 * 3_600;
@@ -158,8 +158,8 @@ fn the_address_at_the_award_is_paid_and_an_ethereum_address_gets_no_job() {
     assert_eq!(world.paid(), [0, 180, 0]);
     let id = world.submit();
     let mut stranger = crate::Worker::clone(world.state.worker(worker(1)).unwrap());
-    stranger.capabilities.payout_address = crate::chain::Felt::short(&[0xee; 20]);
-    assert!(!crate::matching::may_win(&world.state.job(id).unwrap().spec, &stranger, None));
+    stranger.capabilities.payout_address = crate::basics::felt::Felt::short(&[0xee; 20]);
+    assert!(!crate::workers::matching::may_win(&world.state.job(id).unwrap().spec, &stranger, None));
 }
 
 #[test]
@@ -312,13 +312,14 @@ fn more_deposits_than_one_reading_holds_all_count() {
 
 #[test]
 fn a_trusted_worker_that_takes_only_settled_jobs_can_check_those_that_a_deposit_pays_for() {
-    use crate::extension::{JobExtension, WorkerExtension};
+    use crate::jobs::extension::{JobExtension, WorkerExtension};
     let mut world = World::with_deposit(1_000);
     let Command::RegisterWorker { mut capabilities, location, version, .. } = register(worker(4), 8) else {
         unreachable!()
     };
     capabilities.payout_address = Some(payee(4));
-    capabilities.extensions = [WorkerExtension::Features(vec![crate::matching::ONLY_SETTLED.to_owned()])].into();
+    capabilities.extensions =
+        [WorkerExtension::Features(vec![crate::workers::matching::ONLY_SETTLED.to_owned()])].into();
     apply(&mut world.state, Command::RegisterWorker { worker: worker(4), capabilities, location, version }).unwrap();
     apply(&mut world.state, Command::Access(crate::access::AccessCommand::TrustWorker(worker(4)))).unwrap();
     let mut checked = fixtures::spec();

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use super::fixture::{check, complete, job, register, spec, submit, worker};
 use crate::apply::Position;
-use crate::auction::{Bid, Bidder, Fate, PackedEvidence, Win, award, verify};
-use crate::chain::Felt;
+use crate::basics::felt::Felt;
+use crate::basics::ids::{Price, WorkerId};
+use crate::basics::time::Timestamp;
 use crate::command::{Command, LogEntry};
-use crate::ids::{Price, WorkerId};
-use crate::job::{Job, JobSpec};
-use crate::score::{Nearness, Policy};
+use crate::jobs::job::{Job, JobSpec};
+use crate::market::auction::{Bid, Bidder, Fate, PackedEvidence, Win, award, verify};
+use crate::market::score::{Nearness, Policy};
 use crate::state::State;
-use crate::time::Timestamp;
 
 fn apply(state: &mut State, at: u64, commands: Vec<Command>) {
     let index = state.applied() + 1;

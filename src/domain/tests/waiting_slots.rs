@@ -1,10 +1,11 @@
 //! Awards beyond a worker's slots, and what their loss costs.
 
 use super::resources::{WORKER, apply, submit};
-use crate::auction::{Bid, Bidder, PackedEvidence, award};
-use crate::job::{Requirements, Retry};
-use crate::worker::{Liveness, REPUTATION_START};
-use crate::{Command, JobId, JobSpec, Price, State, Timestamp, fixtures};
+use crate::jobs::job::{Requirements, Retry};
+use crate::market::auction::{Bid, Bidder, PackedEvidence, award};
+use crate::testing::fixtures;
+use crate::workers::worker::{Liveness, REPUTATION_START};
+use crate::{Command, JobId, JobSpec, Price, State, Timestamp};
 
 /// Submits the next job, and awards it for a bid of `expected_ms` at this distance. False if the log refuses that.
 fn give(state: &mut State, spec: JobSpec, expected_ms: u32, rtt_ms: u32) -> bool {

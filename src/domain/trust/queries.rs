@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::{Standing, Trust};
-use crate::chain::Felt;
-use crate::feature_level::{MARKET, Rule};
-use crate::ids::WorkerId;
+use crate::basics::feature_level::{MARKET, Rule};
+use crate::basics::felt::Felt;
+use crate::basics::ids::WorkerId;
 use crate::state::State;
-use crate::worker::Worker;
+use crate::workers::worker::Worker;
 
 impl State {
     pub fn trust(&self) -> &Trust {

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 use rdkafka::client::Client;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};

@@ -1,6 +1,6 @@
 //! Partitions and offsets, converted from and to librdkafka's types.
 
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 use rdkafka::{Offset, TopicPartitionList};
 
 use super::errors;

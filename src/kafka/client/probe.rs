@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use tracing::{info, warn};
 

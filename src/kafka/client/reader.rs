@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
-use ciro_domain::kafka::{Header, Partition};
+use ciro_domain::journal::kafka::{Header, Partition};
 use rdkafka::Offset;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};

@@ -6,7 +6,7 @@ pub mod hostile;
 use std::time::Duration;
 
 use ciro_base::clock;
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 
 use crate::{Reader, Record};
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::alarms::{self, AlarmKind};
-use ciro_domain::kafka::{Header, Partition};
+use ciro_domain::journal::kafka::{Header, Partition};
 
 use super::broker::Broker;
 use super::testing::{SOON, read, read_once, read_two_more};

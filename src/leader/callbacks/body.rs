@@ -4,8 +4,8 @@
 //! sending, and the signature that covers it, differ.
 
 use ciro_domain::Timestamp;
-use ciro_domain::callback::{PendingCallback, ResultSummary};
-use ciro_domain::job::JobError;
+use ciro_domain::jobs::callback::{PendingCallback, ResultSummary};
+use ciro_domain::jobs::job::JobError;
 use ciro_submission::json_format::{base64, time};
 use hmac::{Hmac, Mac};
 use serde::Serialize;

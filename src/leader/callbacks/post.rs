@@ -11,7 +11,7 @@ use ciro_base::clock;
 use ciro_base::egress::{self, Authority, Resolver};
 use ciro_base::soft_state::CallbackTries;
 use ciro_base::telemetry::traces;
-use ciro_domain::callback::PendingCallback;
+use ciro_domain::jobs::callback::PendingCallback;
 use parking_lot::Mutex;
 use reqwest::{Client, Response, StatusCode, Url, header};
 

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::soft_state::CallbackTries;
 use ciro_domain::Timestamp;
-use ciro_domain::callback::CallbackOutcome;
+use ciro_domain::jobs::callback::CallbackOutcome;
 
 /// Concurrent attempts for one receiver while it answers.
 const PER_RECEIVER: usize = 8;

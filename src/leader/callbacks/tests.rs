@@ -9,10 +9,11 @@ use ciro_base::egress::{Authority, Resolver};
 use ciro_base::tasks::Tasks;
 use ciro_base::test_http::{Connection, Listener, response};
 use ciro_consensus::Raft;
-use ciro_domain::callback::CallbackOutcome;
 use ciro_domain::command::Submit;
-use ciro_domain::job::{JobSpec, Source};
-use ciro_domain::{Command, Digest, JobId, fixtures};
+use ciro_domain::jobs::callback::CallbackOutcome;
+use ciro_domain::jobs::job::{JobSpec, Source};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Digest, JobId};
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 

@@ -2,9 +2,10 @@
 
 use ciro_domain::apply::Position;
 use ciro_domain::command::{Complete, Fail, Submit};
-use ciro_domain::extension::JobExtension;
-use ciro_domain::job::Source;
-use ciro_domain::{Digest, JobSpec, LogEntry, PeerId, Price, fixtures};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Digest, JobSpec, LogEntry, PeerId, Price};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{Rng as _, SeedableRng as _};

@@ -4,7 +4,7 @@
 //! memory, so that a log entry which ends more jobs than fit into a batch is passed. While the log's clock stands in
 //! the millisecond, a job with a lower id may still end in it; then the millisecond is read again from its start.
 
-use ciro_domain::ends::EndKey;
+use ciro_domain::state::ends::EndKey;
 use ciro_domain::{State, Timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +49,10 @@ mod tests {
 
     use ciro_domain::apply::Position;
     use ciro_domain::command::Submit;
-    use ciro_domain::ends::Order;
-    use ciro_domain::job::Source;
-    use ciro_domain::{Command, Digest, JobId, LogEntry, fixtures};
+    use ciro_domain::jobs::job::Source;
+    use ciro_domain::state::ends::Order;
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{Command, Digest, JobId, LogEntry};
     use rand::rngs::StdRng;
     use rand::{Rng as _, SeedableRng as _};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::State;
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
 
 /// The text of the alarm: names the client with the most unfinished jobs from Kafka.
 pub(super) fn describe(state: &State, active: usize) -> String {

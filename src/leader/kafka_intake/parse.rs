@@ -2,8 +2,8 @@
 
 use ciro_base::telemetry::traces;
 use ciro_domain::command::{Rejection, Submit};
-use ciro_domain::job::Source;
-use ciro_domain::kafka::{DeadLetter, Header, IntakeItem, LETTER_BYTES, Partition};
+use ciro_domain::jobs::job::Source;
+use ciro_domain::journal::kafka::{DeadLetter, Header, IntakeItem, LETTER_BYTES, Partition};
 use ciro_domain::{JobId, JobSpec, Timestamp};
 use ciro_kafka::{HEADERS_MAX, Record};
 use ciro_submission::record::{Parts, from_record, is_named, job_id, naming_key};

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use ciro_domain::command::{Applied, Rejection, Reply};
-use ciro_domain::kafka::{Ingest, Ingested, Intake, Item, Partition};
+use ciro_domain::journal::kafka::{Ingest, Ingested, Intake, Item, Partition};
 use ciro_domain::{Command, Timestamp};
 use ciro_kafka::OffsetRange;
 

@@ -12,7 +12,7 @@ use ciro_base::telemetry::metrics;
 use ciro_chain as chain;
 use ciro_consensus::{self as consensus, Committed};
 use ciro_domain::command::Reply;
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 use ciro_domain::{Command, JobSpec, State, Timestamp};
 use ciro_kafka::{self as kafka, Error, Reader, Record};
 use ciro_submission::payment;

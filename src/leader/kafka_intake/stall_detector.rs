@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 
 /// How long a partition must have stalled before the client is replaced: first and longest time.
 const STALL_LIMIT: Duration = Duration::from_secs(15);

@@ -1,6 +1,6 @@
 //! Decides where reading a partition begins, from the replicated offset and the offsets that the broker has.
 
-use ciro_domain::kafka::{Intake, Partition};
+use ciro_domain::journal::kafka::{Intake, Partition};
 use ciro_kafka::{OffsetRange, Start};
 
 /// Where reading a partition begins.

@@ -13,7 +13,7 @@ use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::{gauges, metrics};
 use ciro_consensus as consensus;
 use ciro_consensus::testing::cluster::{Cluster, submission, wait_until};
-use ciro_domain::kafka::{Intake, Partition};
+use ciro_domain::journal::kafka::{Intake, Partition};
 use ciro_domain::{Command, JobId, State, Timestamp};
 use ciro_kafka::broker::Broker;
 use ciro_kafka::testing::{hostile, read_two_more};
@@ -183,8 +183,9 @@ async fn every_record_becomes_one_job_or_one_dead_letter_across_leaders() {
     let taken = stage.taken();
     assert_eq!((taken.jobs, taken.repeats, taken.letters), (210, 10, 6));
     let letters: Vec<(u32, String)> = stage.read(|state| {
-        let about =
-            |dead: &ciro_domain::kafka::QueuedDeadLetter| (dead.letter.partition.number, dead.letter.code.to_string());
+        let about = |dead: &ciro_domain::journal::kafka::QueuedDeadLetter| {
+            (dead.letter.partition.number, dead.letter.code.to_string())
+        };
         state.kafka().letters_after(None).map(about).collect()
     });
     assert_eq!(letters.iter().filter(|(number, code)| *number == 0 && code == "undecodable").count(), 2);

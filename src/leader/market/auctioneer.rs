@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use ciro_base::soft_state::Heartbeats;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{Bid, PackedEvidence, Win};
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::unplaced::UnplacedRound;
-use ciro_domain::waiting_slots::BACKLOG_MS;
+use ciro_domain::market::auction::{Bid, PackedEvidence, Win};
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::market::unplaced::UnplacedRound;
+use ciro_domain::market::waiting_slots::BACKLOG_MS;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::{debug, info};
 

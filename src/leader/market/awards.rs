@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::auction::{Bid, Win};
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::auction::{Bid, Win};
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{JobId, WorkerId};
 
 pub(crate) struct Awards {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ciro_domain::matching::{Class, class, may_win};
+use ciro_domain::workers::matching::{Class, class, may_win};
 use ciro_domain::{Job, JobId, State, Timestamp, WorkerId};
 
 use super::backoffs::Backoffs;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use ciro_domain::auction::{Bid, Win};
-use ciro_domain::matching::class;
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::auction::{Bid, Win};
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::workers::matching::class;
 use ciro_domain::{Job, JobId, Price, State, Timestamp};
 
 use super::fanout::ResponseRate;

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{self, Bid, Win};
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::{WorkerId, bid_proof};
+use ciro_domain::WorkerId;
+use ciro_domain::market::auction::{self, Bid, Win};
+use ciro_domain::market::bid_proof;
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_mesh as mesh;
 
 use super::awards::Awards;
@@ -86,7 +87,7 @@ impl<'a> VerifiedBids<'a> {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::auction::Evidence;
+    use ciro_domain::market::auction::Evidence;
     use ciro_domain::{JobId, Price};
     use ciro_mesh::Identity;
 

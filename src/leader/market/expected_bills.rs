@@ -1,10 +1,10 @@
 //! Gives each bid the bills that it is expected to lead to, and leaves out bids by them.
 //!
 //! The *expected bill* is what a bid's terms charge for the [usage](super::usage) that is expected of its worker. The
-//! auction [ranks](ciro_domain::ranking) by it. No pay is capped afterwards.
+//! auction [ranks](ciro_domain::market::ranking) by it. No pay is capped afterwards.
 
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::unplaced::GoingPrice;
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::market::unplaced::GoingPrice;
 use ciro_domain::{Timestamp, WorkerId};
 
 use super::going_price::{Group, needs_trusted};

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_domain::auction::Bid;
-use ciro_domain::matching::may_win;
+use ciro_domain::market::auction::Bid;
+use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, JobId, Price, WorkerId};
 
 use super::round::Round;

@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ciro_domain::matching::Class;
-use ciro_domain::reputation::is_banned;
-use ciro_domain::resources::Room;
-use ciro_domain::worker::Liveness;
+use ciro_domain::jobs::resources::Room;
+use ciro_domain::workers::matching::Class;
+use ciro_domain::workers::reputation::is_banned;
+use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Job, State, Worker, WorkerId, WorkerView};
 
 use super::pool::Pool;

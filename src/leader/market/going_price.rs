@@ -15,9 +15,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ciro_domain::auction::let_down;
-use ciro_domain::matching::{Class, class};
-use ciro_domain::score::Policy;
+use ciro_domain::market::auction::let_down;
+use ciro_domain::market::score::Policy;
+use ciro_domain::workers::matching::{Class, class};
 use ciro_domain::{Job, JobId, Price, State, Timestamp, Worker, WorkerId};
 
 use super::fleet::Fleet;

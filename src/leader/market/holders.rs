@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use ciro_domain::auction::{Bid, Win};
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::worker::REPUTATION_START;
+use ciro_domain::market::auction::{Bid, Win};
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::workers::worker::REPUTATION_START;
 use ciro_domain::{Digest, Job, Price, State, Timestamp, WorkerId};
 
 use super::job_bids::{Candidate, JobBids};
@@ -121,11 +121,12 @@ impl Holders {
 #[cfg(test)]
 mod tests {
     use ciro_base::clock;
-    use ciro_domain::container::Container;
-    use ciro_domain::extension::{JobExtension, WorkerExtension};
     use ciro_domain::files::AcceptedInputs;
-    use ciro_domain::resources::Room;
-    use ciro_domain::{JobId, Worker, fixtures};
+    use ciro_domain::jobs::container::Container;
+    use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
+    use ciro_domain::jobs::resources::Room;
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{JobId, Worker};
 
     use super::*;
 

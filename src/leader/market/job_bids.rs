@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ciro_domain::auction::{self, Bid, Bidder};
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::auction::{self, Bid, Bidder};
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, WorkerId};
 
 use super::price_memory::Bills;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
 use ciro_domain::{Job, Timestamp};
 
 /// A smaller file is downloaded too quickly to matter.

@@ -1,7 +1,7 @@
 //! Trials for newcomers: strangers that have never completed a job.
 //!
 //! The auction gives newcomers only jobs that proven workers do not bid for or have no room for
-//! ([`auction`](ciro_domain::auction)). In addition, once per [`TRIAL_INTERVAL`], an idle newcomer gets a
+//! ([`auction`](ciro_domain::market::auction)). In addition, once per [`TRIAL_INTERVAL`], an idle newcomer gets a
 //! job that a proven worker would have won. So while proven workers have room, the damage that
 //! newcomers can do is bounded, whatever their number and prices, and an honest one is
 //! proven by its first job. Newcomers take turns, those with the fewest failed jobs first. A job
@@ -9,7 +9,7 @@
 
 use std::time::{Duration, Instant};
 
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{JobId, WorkerId};
 
 use super::job_bids::{Candidate, JobBids};

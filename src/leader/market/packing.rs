@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::auction::let_down;
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::auction::let_down;
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, Timestamp, WorkerId};
 
 use super::job_bids::{Candidate, JobBids};
@@ -53,9 +53,10 @@ fn is_vouched_for(it: &Candidate<'_>, job: &Job) -> bool {
 mod tests {
     use std::sync::Arc;
 
-    use ciro_domain::extension::{JobExtension, WorkerExtension};
-    use ciro_domain::resources::{FEATURE, Resources, Room};
-    use ciro_domain::{JobId, Price, Worker, fixtures};
+    use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
+    use ciro_domain::jobs::resources::{FEATURE, Resources, Room};
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{JobId, Price, Worker};
 
     use super::*;
     use crate::market::round::parse_bid;

@@ -14,8 +14,8 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 
-use ciro_domain::auction::Win;
-use ciro_domain::resources::Room;
+use ciro_domain::jobs::resources::Room;
+use ciro_domain::market::auction::Win;
 use ciro_domain::{JobId, State, WorkerId};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -140,10 +140,10 @@ impl Award {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::auction::Evidence;
     use ciro_domain::command::Submit;
-    use ciro_domain::job::{Input, Source};
-    use ciro_domain::worker::{Capabilities, Location};
+    use ciro_domain::jobs::job::{Input, Source};
+    use ciro_domain::market::auction::Evidence;
+    use ciro_domain::workers::worker::{Capabilities, Location};
     use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, Price};
 
     use super::*;
@@ -152,7 +152,10 @@ mod tests {
     const WORKER: WorkerId = PeerId([2; 32]);
 
     fn spec() -> JobSpec {
-        JobSpec { input: Input { sha256: Digest::of(b""), size: 0, uri: None }, ..ciro_domain::fixtures::spec() }
+        JobSpec {
+            input: Input { sha256: Digest::of(b""), size: 0, uri: None },
+            ..ciro_domain::testing::fixtures::spec()
+        }
     }
 
     fn state() -> State {

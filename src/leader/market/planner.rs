@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 
 use ciro_base::soft_state::Refused;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{Bid, Win};
-use ciro_domain::feature_level::Rule;
-use ciro_domain::matching::class;
-use ciro_domain::outage_wait::OutageWaits;
+use ciro_domain::basics::feature_level::Rule;
+use ciro_domain::jobs::outage_wait::OutageWaits;
+use ciro_domain::market::auction::{Bid, Win};
+use ciro_domain::workers::matching::class;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
 use super::attendance::Attendance;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
-use ciro_domain::matching::may_win;
+use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, Price, Worker, WorkerId};
 
 /// The level of a worker that was never asked, and of one that made no bid.

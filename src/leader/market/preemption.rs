@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::Bid;
-use ciro_domain::ledger::Funding;
-use ciro_domain::resources::Room;
+use ciro_domain::jobs::resources::Room;
+use ciro_domain::market::auction::Bid;
+use ciro_domain::money::ledger::Funding;
 use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
 use tracing::{debug, info};
 

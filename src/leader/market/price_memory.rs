@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::ranking::{self, MILLIONTHS};
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::run::Run;
+use ciro_domain::jobs::run::Run;
+use ciro_domain::market::ranking::{self, MILLIONTHS};
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, JobSpec, Price, State, Timestamp, Worker, WorkerId};
 
 use super::likeness::{Key, bound, key};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{self, Bid, Bidder, Win};
-use ciro_domain::unplaced::GoingPrice;
+use ciro_domain::market::auction::{self, Bid, Bidder, Win};
+use ciro_domain::market::unplaced::GoingPrice;
 use ciro_domain::{JobId, WorkerId};
 
 use super::likeness::Key;

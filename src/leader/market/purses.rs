@@ -1,4 +1,4 @@
-//! Keeps the awards of prepaid jobs within their [balances](ciro_domain::ledger).
+//! Keeps the awards of prepaid jobs within their [balances](ciro_domain::money::ledger).
 //!
 //! A bid that the balance cannot pay is refused like one above the job's limit, so it takes no slot from another job.
 //! Only the log tells every node that a job lacks money, and it does so when it gets an award that it cannot pay. So
@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::auction::Bid;
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::auction::Bid;
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, JobId, Price, State, WorkerId};
 
 use super::awards::Awards;

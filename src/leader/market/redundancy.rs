@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::matching::{Class, class, may_win};
+use ciro_domain::workers::matching::{Class, class, may_win};
 use ciro_domain::{Job, JobSpec};
 
 use super::fleet::Fleet;

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ciro_domain::auction::Bid;
-use ciro_domain::refusal::AwardRefusal;
+use ciro_domain::market::auction::Bid;
+use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, JobId, Timestamp, WorkerId};
 
 use super::awards::Awards;
@@ -68,10 +68,11 @@ fn bidders_by_need(bids: &[Bid], awards: &Awards) -> BTreeMap<JobId, Vec<WorkerI
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::auction::Win;
-    use ciro_domain::extension::JobExtension;
-    use ciro_domain::resources::{Resources, Room};
-    use ciro_domain::{PeerId, Price, fixtures};
+    use ciro_domain::jobs::extension::JobExtension;
+    use ciro_domain::jobs::resources::{Resources, Room};
+    use ciro_domain::market::auction::Win;
+    use ciro_domain::testing::fixtures;
+    use ciro_domain::{PeerId, Price};
 
     use super::*;
     use crate::market::awards::Dropped;

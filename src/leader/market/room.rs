@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use ciro_domain::job::Source;
-use ciro_domain::matching::{Class, class, may_win};
-use ciro_domain::resources::{Resources, Room};
+use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::resources::{Resources, Room};
+use ciro_domain::workers::matching::{Class, class, may_win};
 use ciro_domain::{Job, JobId, State, Timestamp, Worker};
 
 /// A worker that can win jobs now.

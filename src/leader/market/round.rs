@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{self, Bid, Bidder, Win};
-use ciro_domain::matching::may_win;
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::resources::Room;
-use ciro_domain::unplaced::{GoingPrice, UnplacedRound, lost};
-use ciro_domain::worker::Worker;
+use ciro_domain::jobs::resources::Room;
+use ciro_domain::market::auction::{self, Bid, Bidder, Win};
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::market::unplaced::{GoingPrice, UnplacedRound, lost};
+use ciro_domain::workers::matching::may_win;
+use ciro_domain::workers::worker::Worker;
 use ciro_domain::{Digest, Job, JobId, State, Timestamp, WorkerId};
 
 use super::awards::{Awards, Dropped};
@@ -287,9 +287,10 @@ pub(super) fn parse_bid(bid: &proto::Bid, worker: WorkerId, load_permille: u32, 
 
 #[cfg(test)]
 mod tests {
+    use ciro_domain::Command;
     use ciro_domain::access::AccessCommand;
-    use ciro_domain::feature_level::ACCESS;
-    use ciro_domain::{Command, fixtures};
+    use ciro_domain::basics::feature_level::ACCESS;
+    use ciro_domain::testing::fixtures;
 
     use super::*;
     use crate::market::room::free_worker;

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_domain::access::ClientId;
-use ciro_domain::ledger::Funding;
-use ciro_domain::matching::Class;
-use ciro_domain::queue::ScanCursor;
+use ciro_domain::market::queue::ScanCursor;
+use ciro_domain::money::ledger::Funding;
+use ciro_domain::workers::matching::Class;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
 use super::backoffs::Backoffs;

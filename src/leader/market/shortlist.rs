@@ -12,8 +12,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ciro_domain::auction::Bid;
-use ciro_domain::matching::{Class, class};
+use ciro_domain::market::auction::Bid;
+use ciro_domain::workers::matching::{Class, class};
 use ciro_domain::{Job, JobId, Price, State, Timestamp, WorkerId};
 
 use super::fanout::BIDDERS_MIN;

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use ciro_domain::JobId;
-use ciro_domain::auction::{Bid, Win};
-use ciro_domain::matching::{Class, class};
-use ciro_domain::ranking::units;
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::unplaced::GoingPrice;
+use ciro_domain::market::auction::{Bid, Win};
+use ciro_domain::market::ranking::units;
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::market::unplaced::GoingPrice;
+use ciro_domain::workers::matching::{Class, class};
 
 use super::awards::Dropped;
 use super::holders::Holders;

@@ -141,7 +141,8 @@ impl Streaks {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::{JobId, fixtures};
+    use ciro_domain::JobId;
+    use ciro_domain::testing::fixtures;
 
     use super::*;
 

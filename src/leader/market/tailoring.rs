@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::feature_level::MARKET;
+use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::Audience;
 

@@ -2,10 +2,10 @@
 //!
 //! All of this lives only in the leader's memory. A new leader begins with the newest events.
 
-use ciro_domain::feature_level::Rule;
-use ciro_domain::job::Cause;
+use ciro_domain::basics::feature_level::Rule;
+use ciro_domain::jobs::job::Cause;
+use ciro_domain::jobs::run::Vote;
 use ciro_domain::journal::{Entry, Event};
-use ciro_domain::run::Vote;
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 
 use super::likeness::Likeness;

@@ -4,18 +4,18 @@
 //! job while the others are busy. So the leader has a [`Doubt`] about some workers, and their bids do not count while a
 //! worker with less doubt is there, busy or not. [`super::waiting`] finds that worker.
 //!
-//! A stranger also needs a place in a [lot](ciro_domain::lots) for a checked job. The log enforces that too.
+//! A stranger also needs a place in a [lot](ciro_domain::trust::lots) for a checked job. The log enforces that too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ciro_domain::chain::Felt;
-use ciro_domain::feature_level::MARKET;
-use ciro_domain::job::Cause;
-use ciro_domain::lots::Places;
-use ciro_domain::matching::may_win;
-use ciro_domain::refusal::{AwardRefusal, UNEARNED_JOBS};
-use ciro_domain::resources::Room;
+use ciro_domain::basics::feature_level::MARKET;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::jobs::job::Cause;
+use ciro_domain::jobs::resources::Room;
+use ciro_domain::market::refusal::{AwardRefusal, UNEARNED_JOBS};
+use ciro_domain::trust::lots::Places;
+use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, JobId, State, Worker, WorkerId, WorkerView};
 
 /// New workers together hold at most one in this many unfinished jobs, or [`UNEARNED_JOBS`].

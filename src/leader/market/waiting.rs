@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::soft_state::Refused;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::auction::{Bid, Win};
-use ciro_domain::matching::{Class, class};
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::worker::Worker;
+use ciro_domain::market::auction::{Bid, Win};
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::workers::matching::{Class, class};
+use ciro_domain::workers::worker::Worker;
 use ciro_domain::{Job, JobId, State, Timestamp, WorkerId};
 
 use super::fleet::Fleet;

@@ -1,4 +1,4 @@
-//! Awards of [waiting slots](ciro_domain::waiting_slots): a second auction for the jobs that found no free slot.
+//! Awards of [waiting slots](ciro_domain::market::waiting_slots): a second auction for the jobs that found no free slot.
 //!
 //! Invariants
 //!
@@ -11,8 +11,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ciro_domain::auction::{self, Bid, Bidder, Win};
-use ciro_domain::waiting_slots::is_short;
+use ciro_domain::market::auction::{self, Bid, Bidder, Win};
+use ciro_domain::market::waiting_slots::is_short;
 use ciro_domain::{Job, JobId, JobState, State, Worker, WorkerId};
 
 use super::room::FreeWorker;

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 use crate::TermContext;
 use ciro_base::telemetry::alarms::Alarm;
 pub(super) use ciro_base::telemetry::alarms::AlarmKind;
+use ciro_domain::basics::plural::counted_as;
 use ciro_domain::journal::Sink;
-use ciro_domain::plural::counted_as;
 
 /// Time between two checks of how much is undelivered.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ciro_consensus as consensus;
-use ciro_domain::job::Cause;
+use ciro_domain::jobs::job::Cause;
+use ciro_domain::jobs::run::Run;
+use ciro_domain::journal::kafka::{OutputTopic, QueuedDeadLetter};
 use ciro_domain::journal::{Entry, Event};
-use ciro_domain::kafka::{OutputTopic, QueuedDeadLetter};
-use ciro_domain::run::Run;
-use ciro_domain::worker::WorkerState;
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, JobId, JobState, State, Timestamp, Worker, WorkerId};
 use tracing::warn;
 

@@ -12,7 +12,7 @@
 //! repeated.
 
 use ciro_domain::Timestamp;
-use ciro_domain::kafka::{DeadLetter, Header, QueuedDeadLetter};
+use ciro_domain::journal::kafka::{DeadLetter, Header, QueuedDeadLetter};
 use ciro_kafka::{Message, Topics};
 use ciro_submission::json_format::time;
 use ciro_submission::record::{Parts, is_named, position_key};

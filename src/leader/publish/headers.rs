@@ -8,7 +8,7 @@
 //! nothing has to be stored for it, and all attempts and records of a job are found by an id that is known.
 
 use ciro_base::telemetry::traces;
-use ciro_domain::kafka::Header;
+use ciro_domain::journal::kafka::Header;
 use ciro_domain::{JobId, Timestamp};
 use ciro_submission::json_format::time;
 

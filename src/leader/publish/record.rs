@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use ciro_base::wire::proto::kafka::v1 as proto;
-use ciro_domain::job::{Award, JobError, Outcome, Source};
-use ciro_domain::run::{Run, Vote};
-use ciro_domain::worker::WorkerState;
+use ciro_domain::jobs::job::{Award, JobError, Outcome, Source};
+use ciro_domain::jobs::run::{Run, Vote};
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, JobId, JobState, Timestamp, Worker, WorkerId};
 use ciro_kafka::{Message, Options, Topics};
 use prost::Message as _;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use ciro_base::telemetry::alarms::Alarm;
 pub(super) use ciro_base::telemetry::alarms::AlarmKind;
 use ciro_domain::State;
+use ciro_domain::basics::plural::counted_as;
 use ciro_domain::journal::Sink;
-use ciro_domain::plural::counted_as;
 
 /// Least time between two texts of an alarm, since most contain numbers that change all the time.
 const TEXT_INTERVAL: Duration = Duration::from_secs(30);

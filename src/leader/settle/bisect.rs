@@ -4,7 +4,7 @@
 //! them fail too, and a binary search finds the culprit. Estimates cost nothing.
 
 use ciro_chain::{Estimate, EstimateError};
-use ciro_domain::chain::JobStage;
+use ciro_domain::money::chain::JobStage;
 
 /// What the estimates show.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use ciro_chain::calls;
-use ciro_domain::chain::{Felt, JobStage};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::JobStage;
 
 use super::escrow_budget::{number, payment};
 use super::plan::Plan;

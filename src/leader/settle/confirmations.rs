@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::telemetry::metrics;
 use ciro_chain::{self as chain, ContractVersion};
-use ciro_domain::chain::{ChainCommand, Confirmation, Landed, TRIES_MAX, TrackedNonce};
+use ciro_domain::money::chain::{ChainCommand, Confirmation, Landed, TRIES_MAX, TrackedNonce};
 use futures::future::try_join_all;
 use tracing::{debug, info, warn};
 
@@ -316,7 +316,7 @@ impl<E: Environment> Settler<E> {
 }
 
 /// The closed block that contains a nonce's transaction.
-fn in_block(tracked_nonce: &TrackedNonce) -> Option<ciro_domain::chain::Block> {
+fn in_block(tracked_nonce: &TrackedNonce) -> Option<ciro_domain::money::chain::Block> {
     let landed = tracked_nonce.landed.as_ref()?;
     landed.block.filter(|_| landed.confirmation > Confirmation::Preconfirmed)
 }

@@ -10,9 +10,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use ciro_domain::chain::{ChainCommand, ChainState, ESCROW_LOW, JobStage, ParkedStage, Stage, StageToPark};
 use ciro_domain::command::Rejection;
-use ciro_domain::job::JobState;
+use ciro_domain::jobs::job::JobState;
+use ciro_domain::money::chain::{ChainCommand, ChainState, ESCROW_LOW, JobStage, ParkedStage, Stage, StageToPark};
 use ciro_domain::{JobId, State};
 use tracing::{debug, info, warn};
 

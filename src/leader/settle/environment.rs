@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_chain::{Error, Estimate, EstimateError, Handle, SendError, Token, View};
 use ciro_consensus as consensus;
-use ciro_domain::chain::{Block, Call, ChainCommand, Felt, JobStage, Landed, SettlementTarget, Transaction, U256};
+use ciro_domain::basics::felt::{Felt, U256};
 use ciro_domain::command::Reply;
+use ciro_domain::money::chain::{Block, Call, ChainCommand, JobStage, Landed, SettlementTarget, Transaction};
 use ciro_domain::{Command, JobId, State, Timestamp};
 
 use crate::TermContext;

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use ciro_chain::ContractVersion;
 use ciro_domain::State;
-use ciro_domain::chain::{ChainCommand, SettlementTarget};
 use ciro_domain::command::Applied;
 use ciro_domain::journal::Sink;
+use ciro_domain::money::chain::{ChainCommand, SettlementTarget};
 use tracing::{info, warn};
 
 use super::alarms::AlarmKind;

@@ -16,7 +16,8 @@
 use std::time::{Duration, Instant};
 
 use ciro_chain::{State as Connection, Token, calls, fees, gas, keys};
-use ciro_domain::chain::{Bounds, Felt, JobStage, TrackedNonce, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::{Bounds, JobStage, TrackedNonce};
 
 use super::gas_estimates::at_prices;
 use super::stage_calls::SettlementContext;

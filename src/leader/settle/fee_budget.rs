@@ -4,7 +4,8 @@
 //! cause is gone.
 
 use ciro_chain::{State as Connection, View, fees, gas};
-use ciro_domain::chain::{Bounds, SettlementTarget, U256};
+use ciro_domain::basics::felt::U256;
+use ciro_domain::money::chain::{Bounds, SettlementTarget};
 
 use super::alarms::AlarmKind;
 

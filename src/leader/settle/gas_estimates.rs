@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use ciro_chain::GasPrices;
 use ciro_chain::fees::DATA_SLACK;
-use ciro_domain::chain::{Bounds, JobStage, Stage};
+use ciro_domain::money::chain::{Bounds, JobStage, Stage};
 
 /// How long an estimate is used.
 const ESTIMATE_MAX_AGE: Duration = Duration::from_secs(60);

@@ -10,7 +10,7 @@ use std::iter::successors;
 use std::time::{Duration, Instant};
 
 use ciro_chain as chain;
-use ciro_domain::chain::{Block, ChainCommand};
+use ciro_domain::money::chain::{Block, ChainCommand};
 use futures::future::try_join_all;
 use tracing::info;
 

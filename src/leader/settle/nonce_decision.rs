@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use ciro_domain::chain::{Confirmation, Landed, TRIES_MAX, TrackedNonce};
+use ciro_domain::money::chain::{Confirmation, Landed, TRIES_MAX, TrackedNonce};
 
 /// The chain's answers about a tracked nonce. The account's nonce was read first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use ciro_chain::State as Connection;
-use ciro_domain::chain::Confirmation;
+use ciro_domain::money::chain::Confirmation;
 
 use super::{Environment, Settler, plan};
 

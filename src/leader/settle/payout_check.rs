@@ -7,7 +7,8 @@
 use std::time::{Duration, Instant};
 
 use ciro_chain::{EstimateError, calls};
-use ciro_domain::chain::{JobStage, U256};
+use ciro_domain::basics::felt::U256;
+use ciro_domain::money::chain::JobStage;
 
 use super::escrow_budget::payment;
 use super::fee_budget::{Blame, blame};

@@ -14,8 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_chain::{calls, gas};
-use ciro_domain::chain::{Call, ChainState, ESCROW_LOW, JobStage, Stage, StageToPark, StageToRetry};
 use ciro_domain::journal::{Entry, Event, Sink};
+use ciro_domain::money::chain::{Call, ChainState, ESCROW_LOW, JobStage, Stage, StageToPark, StageToRetry};
 use ciro_domain::{Job, JobId, State, Timestamp};
 
 use super::stage_calls::{SettlementContext, StageRequest, StageResult, id_was_reused};
@@ -366,7 +366,7 @@ fn is_behind(chain: &ChainState, item: &JobStage) -> bool {
 
 fn is_settled(chain: &ChainState, job: JobId) -> bool {
     let landed =
-        |link: &ciro_domain::chain::StageTransaction| link.stage == Stage::Settle && link.confirmation.is_some();
+        |link: &ciro_domain::money::chain::StageTransaction| link.stage == Stage::Settle && link.confirmation.is_some();
     chain.settlement(job).is_some_and(|settlement| settlement.links.iter().any(landed))
 }
 

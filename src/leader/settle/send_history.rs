@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 
 use super::nonce_decision::{SendStatus, TransactionRefusal};
 

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_chain::{self as chain, Estimate, EstimateError, RejectionKind, SendError, fees, gas};
-use ciro_domain::chain::{
-    Bounds, Call, ChainCommand, ChainState, ESCROW_LOW, Felt, JobStage, Stage, TRIES_MAX, TrackedNonce, Transaction,
-};
+use ciro_domain::basics::felt::Felt;
 use ciro_domain::command::Rejection as Refused;
+use ciro_domain::money::chain::{
+    Bounds, Call, ChainCommand, ChainState, ESCROW_LOW, JobStage, Stage, TRIES_MAX, TrackedNonce, Transaction,
+};
 use tracing::{debug, info, warn};
 
 use super::alarms::AlarmKind;

@@ -12,9 +12,10 @@ use std::collections::BTreeSet;
 
 use ciro_chain::calls::{self, Outcome};
 use ciro_chain::{ContractVersion, Share};
-use ciro_domain::bill::Bill;
-use ciro_domain::chain::{Call, ChainState, Felt, JobStage, Stage, U256};
-use ciro_domain::job::Source;
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::jobs::job::Source;
+use ciro_domain::money::bill::Bill;
+use ciro_domain::money::chain::{Call, ChainState, JobStage, Stage};
 use ciro_domain::{Job, State, WorkerId};
 
 /// Code of a payment that is parked until the worker names its address.

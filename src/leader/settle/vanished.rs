@@ -15,8 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use ciro_domain::chain::{ChainCommand, ChainState, FinishedTransaction, JobStage};
-use ciro_domain::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::ACCESS;
+use ciro_domain::money::chain::{ChainCommand, ChainState, FinishedTransaction, JobStage};
 use ciro_domain::{JobId, State};
 use tracing::{error, warn};
 

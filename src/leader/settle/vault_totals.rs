@@ -1,4 +1,4 @@
-//! Sends the charges and payouts that the [vault](ciro_domain::vault) lacks.
+//! Sends the charges and payouts that the [vault](ciro_domain::money::vault) lacks.
 //!
 //! Such a transaction has no items: if it is reverted, abandoned or lost, the difference is still there, and is sent
 //! again. One is under way at a time, and the next waits until the vault was read in its block.
@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ciro_chain::{EstimateError, gas, vault};
-use ciro_domain::chain::{Bounds, Call, Felt};
-use ciro_domain::vault::{Payout, VaultId};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Bounds, Call};
+use ciro_domain::money::vault::{Payout, VaultId};
 use ciro_domain::{Price, State};
 use tracing::info;
 

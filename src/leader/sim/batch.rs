@@ -8,9 +8,10 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::files::AcceptedInputs;
-use ciro_domain::{Command, Digest, JobId, Price, fixtures};
+use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Digest, JobId, Price};
 use ciro_mesh::Identity;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

@@ -6,8 +6,9 @@ use std::collections::BTreeMap;
 
 use ciro_chain::worker_felt;
 use ciro_database::{Include, Row};
-use ciro_domain::bill::Basis;
-use ciro_domain::chain::{Felt, Stage};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::bill::Basis;
+use ciro_domain::money::chain::Stage;
 use ciro_domain::{JobId, Price, State, WorkerId};
 
 use super::contract::Contract;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::kafka::Partition;
+use ciro_domain::journal::kafka::Partition;
 use ciro_kafka::Message;
 use rand::Rng as _;
 

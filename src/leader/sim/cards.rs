@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use ciro_base::wire::proto::mesh::v1::Assignment;
-use ciro_domain::extension::{JobExtension, WorkerExtension};
-use ciro_domain::resources::{FEATURE, Resources};
-use ciro_domain::worker::Capabilities;
+use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
+use ciro_domain::jobs::resources::{FEATURE, Resources};
+use ciro_domain::workers::worker::Capabilities;
 use ciro_worker::machine::gpu::{Card, Gpus};
 use ciro_worker::machine::resource_pool::{ResourcePool, Wanted};
 use rand::Rng as _;

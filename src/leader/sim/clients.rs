@@ -1,10 +1,10 @@
 //! Clients that submit jobs, by the API with retries under one idempotency key and by Kafka, and an operator.
 
-use ciro_domain::chain::{ChainCommand, Confirmation, Policy, SettlementTerms, Stage};
-use ciro_domain::check::Check;
 use ciro_domain::command::{Applied, Rejection, Submit};
-use ciro_domain::extension::JobExtension;
-use ciro_domain::job::{Input, JobSpec, Requirements, Retry, Source};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::{Input, JobSpec, Requirements, Retry, Source};
+use ciro_domain::money::chain::{ChainCommand, Confirmation, Policy, SettlementTerms, Stage};
+use ciro_domain::trust::check::Check;
 use ciro_domain::{Command, Digest, JobId, Price, Timestamp};
 use rand::Rng as _;
 use rand::rngs::StdRng;
@@ -227,7 +227,7 @@ impl World {
         let mut seen = std::collections::BTreeSet::new();
         let parked = self.nodes[node].state.chain().parked_after(None);
         let first = parked.filter(|parked| seen.insert(parked.item.job));
-        let act = |parked: &std::sync::Arc<ciro_domain::chain::ParkedStage>| {
+        let act = |parked: &std::sync::Arc<ciro_domain::money::chain::ParkedStage>| {
             let (seq, lost) = (parked.item.seq, self.checks.is_lost(parked.item.job));
             let drops = lost && matches!(parked.item.stage, Stage::Register | Stage::Assign);
             Command::Chain(if drops { ChainCommand::Drop { seq } } else { ChainCommand::Retry { seq } })

@@ -5,15 +5,15 @@
 
 use ciro_base::model::answer::Flaw;
 use ciro_base::model::refusal::ModelRequestRefusal;
-use ciro_domain::checkpoints::{Content, Save, SaveCommand};
-use ciro_domain::dependencies::{ChildCommand, EndedParent, Verdict};
-use ciro_domain::extension::{JobExtension, WorkerExtension};
 use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
-use ciro_domain::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
-use ciro_domain::project_run::{Labels, Unsaved};
-use ciro_domain::run::Run;
-use ciro_domain::ssh::Ssh;
-use ciro_domain::tokens::{Delivered, TokenPrices, Usage};
+use ciro_domain::jobs::checkpoints::{Content, Save, SaveCommand};
+use ciro_domain::jobs::dependencies::{ChildCommand, EndedParent, Verdict};
+use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
+use ciro_domain::jobs::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
+use ciro_domain::jobs::project_run::{Labels, Unsaved};
+use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::ssh::Ssh;
+use ciro_domain::money::model_tokens::{Delivered, TokenPrices, Usage};
 use ciro_domain::{Command, Digest, Job, JobSpec, Price};
 use rand::Rng as _;
 

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::JobId;
-use ciro_domain::chain::{Block, Confirmation, Felt, JobStage, Landed, Stage, Transaction};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Block, Confirmation, JobStage, Landed, Stage, Transaction};
 
 use super::faults::Defect;
 use super::vault::ClientCall;

@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use ciro_base::wire::proto::mesh::v1::{self as proto, coordinator_request::Body};
 use ciro_consensus::Error;
-use ciro_domain::chain::{Block, ChainCommand, Felt, Transaction};
-use ciro_domain::kafka::{Ingest, IntakeItem, Item};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::journal::kafka::{Ingest, IntakeItem, Item};
+use ciro_domain::money::chain::{Block, ChainCommand, Transaction};
 use ciro_domain::{Command, Digest, WorkerId};
 use rand::Rng as _;
 use tokio::sync::oneshot;

@@ -5,13 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_domain::chain::{ChainCommand, Stage, StageToPark};
 use ciro_domain::command::{Applied, Rejection, Reply, Submit};
-use ciro_domain::job::Cause;
+use ciro_domain::jobs::job::Cause;
+use ciro_domain::journal::kafka::{IntakeItem, OutputTopic};
 use ciro_domain::journal::{Entry, Event, Sink};
-use ciro_domain::kafka::{IntakeItem, OutputTopic};
-use ciro_domain::worker::{Liveness, WorkerState};
-use ciro_domain::{Command, JobId, JobState, LogEntry, State, WorkerId, fixtures, invariants};
+use ciro_domain::money::chain::{ChainCommand, Stage, StageToPark};
+use ciro_domain::testing::{fixtures, invariants};
+use ciro_domain::workers::worker::{Liveness, WorkerState};
+use ciro_domain::{Command, JobId, JobState, LogEntry, State, WorkerId};
 
 use super::bills::Bills;
 use super::cheats::JUNK;

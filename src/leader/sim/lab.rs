@@ -15,8 +15,9 @@ mod record;
 mod tests;
 
 use ciro_domain::access::{AccessCommand, ClientId, NewToken, Right, TokenId};
-use ciro_domain::shares::{Limit, ShareCommand};
-use ciro_domain::{Command, Digest, Price, fixtures};
+use ciro_domain::market::shares::{Limit, ShareCommand};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Digest, Price};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 

@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use ciro_base::soft_state::Heartbeats;
 use ciro_consensus::LogClock;
-use ciro_domain::{State, Timestamp, fixtures};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{State, Timestamp};
 
 use super::duties::Duties;
 use super::world::{START, World, note};

@@ -4,11 +4,12 @@
 
 use std::ops::RangeInclusive;
 
-use ciro_domain::extension::JobExtension;
-use ciro_domain::feature_level::NEWEST;
-use ciro_domain::job::{Cause, Retry};
-use ciro_domain::worker::REPUTATION_START;
-use ciro_domain::{Command, Job, JobId, JobSpec, JobState, State, fixtures};
+use ciro_domain::basics::feature_level::NEWEST;
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::{Cause, Retry};
+use ciro_domain::testing::fixtures;
+use ciro_domain::workers::worker::REPUTATION_START;
+use ciro_domain::{Command, Job, JobId, JobSpec, JobState, State};
 use rand::seq::SliceRandom as _;
 
 use super::faults::Faults;

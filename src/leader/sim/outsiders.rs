@@ -14,8 +14,9 @@ mod tests;
 use std::collections::BTreeMap;
 
 use ciro_domain::access::AccessCommand;
-use ciro_domain::extension::JobExtension;
-use ciro_domain::{Command, JobId, JobSpec, JobState, Price, WorkerId, fixtures};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, JobId, JobSpec, JobState, Price, WorkerId};
 use ciro_mesh::Identity;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};

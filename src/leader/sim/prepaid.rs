@@ -1,9 +1,10 @@
 //! A client whose jobs are paid from a balance that often runs out, in the seeds with strangers.
 
 use ciro_domain::access::{AccessCommand, ClientId, Right, TokenId};
-use ciro_domain::books::{BalanceChange, BooksCommand};
-use ciro_domain::feature_level::{BILLS, Rule};
-use ciro_domain::{Command, Digest, Price, State, fixtures};
+use ciro_domain::basics::feature_level::{BILLS, Rule};
+use ciro_domain::money::books::{BalanceChange, BooksCommand};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Digest, Price, State};
 use rand::Rng as _;
 
 use super::world::{NODES, World};

@@ -11,12 +11,13 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::access::AccessCommand;
 use ciro_domain::apply::Position;
+use ciro_domain::basics::feature_level::NEWEST;
 use ciro_domain::command::{Complete, Fail, Submit};
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::feature_level::NEWEST;
-use ciro_domain::job::Source;
-use ciro_domain::worker::{Capabilities, Location};
-use ciro_domain::{Command, Digest, JobId, JobSpec, LogEntry, Price, State, Timestamp, WorkerId, fixtures};
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::testing::fixtures;
+use ciro_domain::workers::worker::{Capabilities, Location};
+use ciro_domain::{Command, Digest, JobId, JobSpec, LogEntry, Price, State, Timestamp, WorkerId};
 use ciro_mesh::{Audience, Identity};
 
 use super::world::START;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use ciro_chain::testing::endpoint;
 use ciro_domain::access::{ClientId, Right, TokenId};
-use ciro_domain::chain::Felt;
-use ciro_domain::feature_level::BILLS;
-use ciro_domain::vault::{Contents, VaultCommand};
-use ciro_domain::{Command, Price, State, WorkerId, fixtures};
+use ciro_domain::basics::feature_level::BILLS;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::vault::{Contents, VaultCommand};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Price, State, WorkerId};
 
 use super::contract::Contract;
 use super::faults::QUIET;

@@ -19,8 +19,8 @@ pub(crate) use super::settle::sim as settle;
 use super::{BidMessage, reconcile};
 use ciro_base::soft_state::Heartbeats;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::unplaced::Why;
-use ciro_domain::worker::Worker;
+use ciro_domain::market::unplaced::Why;
+use ciro_domain::workers::worker::Worker;
 use ciro_domain::{Command, JobId, State, Timestamp, WorkerId};
 use ciro_mesh::Audience;
 

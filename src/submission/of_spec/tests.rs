@@ -1,7 +1,7 @@
 //! A job that is submitted again from its submission has the same specification.
 
-use ciro_domain::chain::{Confirmation, Policy};
-use ciro_domain::check::CheckOf;
+use ciro_domain::money::chain::{Confirmation, Policy};
+use ciro_domain::trust::check::CheckOf;
 use ciro_domain::{Digest, PeerId, Price};
 use proptest::prelude::{Just, Strategy, any};
 use proptest::strategy::ValueTree;

@@ -1,6 +1,6 @@
 //! Which records are accepted, in which formats, and how invalid ones are reported.
 
-use ciro_domain::score::Weights;
+use ciro_domain::market::score::Weights;
 use proptest::collection::vec;
 use proptest::prelude::{any, proptest};
 

@@ -8,9 +8,9 @@ use ciro_base::clock;
 use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire::proto::mesh::v1::Pause;
-use ciro_domain::container::NO_IMAGE_GPUS;
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::models::{ModelDetails, ModelTerms, Models};
+use ciro_domain::jobs::container::NO_IMAGE_GPUS;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::models::{ModelDetails, ModelTerms, Models};
 use tracing::{info, warn};
 
 use super::{Agent, Parts};

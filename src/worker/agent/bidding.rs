@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use ciro_base::wire::proto::mesh::v1::{Announcement, Appraisal, Bids, OpenJob, Payment};
 use ciro_base::{clock, wire};
-use ciro_domain::{PeerId, Price, waiting_slots};
+use ciro_domain::market::waiting_slots;
+use ciro_domain::{PeerId, Price};
 use ciro_mesh::{Audience, Handle, Topic};
 use tracing::debug;
 

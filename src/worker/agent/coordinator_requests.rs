@@ -9,8 +9,8 @@ use ciro_base::wire::proto::mesh::v1::coordinator_request::Body;
 use ciro_base::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
 use ciro_base::{clock, wire};
 use ciro_domain::files::{self, FileRef};
-use ciro_domain::models::{ModelPath, ModelRequest};
-use ciro_domain::waiting_slots::WAIT_FACTOR;
+use ciro_domain::jobs::models::{ModelPath, ModelRequest};
+use ciro_domain::market::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
 use super::Agent;
@@ -137,7 +137,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
             if short_for.is_some() {
                 debug!(%job, attempt, kind = work.kind, "assigned");
             } else {
-                let price = ciro_domain::currency::show(price, agent.currency.borrow().as_ref());
+                let price = ciro_domain::money::currency::show(price, agent.currency.borrow().as_ref());
                 info!(%job, attempt, kind = work.kind, price, settled = payment.settled, metered = payment.metered, "assigned");
             }
             agent.disk_room.hold(key, disk);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ciro_base::wire::proto::mesh::v1::OpenPipe;
 use ciro_base::{clock, wire};
-use ciro_domain::ssh::PIPES_PER_JOB_MAX;
+use ciro_domain::jobs::ssh::PIPES_PER_JOB_MAX;
 use ciro_mesh::pipe::{Incoming, Pipe};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio_util::sync::CancellationToken;

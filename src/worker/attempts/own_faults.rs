@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use ciro_base::wire;
-use ciro_domain::attempt_end::FailureKind;
+use ciro_domain::jobs::attempt_end::FailureKind;
 
 use super::failure_pause::FAILURE_PAUSE;
 use super::running_attempts::Key;

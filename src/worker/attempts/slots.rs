@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
-use ciro_domain::waiting_slots::{BACKLOG_MS, WAIT_FACTOR};
+use ciro_domain::market::waiting_slots::{BACKLOG_MS, WAIT_FACTOR};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout_at;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob};
 use ciro_domain::Price;
-use ciro_domain::metering::share;
+use ciro_domain::money::metering::share;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};

@@ -17,11 +17,11 @@ use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire;
 use ciro_base::wire::proto::job::v1::Requirements;
 use ciro_base::wire::proto::mesh::v1::{Announcement, Bid, Bids, OpenJob, Payment};
-use ciro_domain::container::is_image_allowed;
-use ciro_domain::metering::TOKENS_FIRST;
-use ciro_domain::resources::nominal_mb;
-use ciro_domain::waiting_slots::BACKLOG_MS;
-use ciro_domain::worker::Capabilities;
+use ciro_domain::jobs::container::is_image_allowed;
+use ciro_domain::jobs::resources::nominal_mb;
+use ciro_domain::market::waiting_slots::BACKLOG_MS;
+use ciro_domain::money::metering::TOKENS_FIRST;
+use ciro_domain::workers::worker::Capabilities;
 use ciro_domain::{Price, WorkerId, files};
 use prost::Message;
 
@@ -66,7 +66,7 @@ pub struct JobTypeTerms {
     pub images: Vec<String>,
 }
 
-/// The terms on which jobs may wait for a slot: see [`ciro_domain::waiting_slots`].
+/// The terms on which jobs may wait for a slot: see [`ciro_domain::market::waiting_slots`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WaitingTerms<'a> {
     pub slots_max: u32,

@@ -6,7 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use ciro_domain::Price;
-use ciro_domain::lots::LOT_MAX;
+use ciro_domain::trust::lots::LOT_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::attempts::running_attempts::Key;

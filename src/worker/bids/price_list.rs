@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_domain::currency::Currency;
-use ciro_domain::matching::{ACCEPTS_CREDIT, ONLY_SETTLED};
-use ciro_domain::metering::{self, HourlyPrices};
-use ciro_domain::tokens::TokenPrices;
-use ciro_domain::{Price, models};
+use ciro_domain::Price;
+use ciro_domain::jobs::models;
+use ciro_domain::money::currency::Currency;
+use ciro_domain::money::metering::{self, HourlyPrices};
+use ciro_domain::money::model_tokens::TokenPrices;
+use ciro_domain::workers::matching::{ACCEPTS_CREDIT, ONLY_SETTLED};
 
 use super::bidder::JobTypeTerms;
 use crate::config::{Amount, File, Prices};
@@ -109,7 +110,7 @@ impl PriceList {
     /// Says what the first price without a symbol comes to, in a cluster that has a token.
     pub fn unit_warning(&self, currency: Option<&Currency>) -> Option<String> {
         let bare = self.all().find(|amount| amount.0.symbol().is_none() && !amount.0.is_zero())?;
-        let (symbol, shown) = (currency?.symbol(), ciro_domain::currency::show(units(bare, currency), currency));
+        let (symbol, shown) = (currency?.symbol(), ciro_domain::money::currency::show(units(bare, currency), currency));
         Some(format!("the price {} has no symbol, so it is {shown}: write such as \"0.5 {symbol}\"", bare.0))
     }
 

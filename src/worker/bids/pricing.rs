@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use ciro_base::wire::proto::mesh::v1::OpenJob;
 use ciro_domain::Price;
-use ciro_domain::metering::{HourlyPrices, share};
-use ciro_domain::resources::Resources;
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::money::metering::{HourlyPrices, share};
 
 const GB: u128 = 1_000_000_000;
 

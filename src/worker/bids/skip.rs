@@ -1,7 +1,7 @@
 //! The reasons for which a worker does not bid for an announced job.
 
 use ciro_base::wire::proto::mesh::v1::Appraisal;
-use ciro_domain::matching::Requirement;
+use ciro_domain::workers::matching::Requirement;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Skip {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use ciro_base::text_input;
-use ciro_domain::{Price, currency};
+use ciro_domain::Price;
+use ciro_domain::money::currency;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -41,7 +41,7 @@ use self::pull::Pull;
 use self::spool::Spool;
 use self::writable::Copier;
 use ciro_base::wire;
-use ciro_domain::container::{Container, is_image_allowed};
+use ciro_domain::jobs::container::{Container, is_image_allowed};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStderr, Command};
 use tokio::sync::oneshot;
@@ -419,7 +419,7 @@ impl<'a> Run<'a> {
 
     /// If the engine does not work, the job is returned, and uses no attempt.
     async fn unless_engine_is_down(&self, failure: Failure) -> Failure {
-        if !matches!(failure.code, START_FAILED | ciro_domain::container::IMAGE_UNAVAILABLE) {
+        if !matches!(failure.code, START_FAILED | ciro_domain::jobs::container::IMAGE_UNAVAILABLE) {
             return failure;
         }
         match self.job_type.engine.probe().await.and_then(|ready| devices(&ready, self.work)) {

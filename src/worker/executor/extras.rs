@@ -15,9 +15,9 @@ use ciro_base::tasks::Tasks;
 use ciro_blobs::blob_store::Pin;
 use ciro_blobs::outputs::{NOTICE, Omitted, Outputs};
 use ciro_blobs::{archive, checkpoint};
-use ciro_domain::container::{Container, ImageOptions};
 use ciro_domain::files::{Attachment, FileRef, is_reserved_variable, is_variable_name};
-use ciro_domain::project_run;
+use ciro_domain::jobs::container::{Container, ImageOptions};
+use ciro_domain::jobs::project_run;
 
 use super::shared_tree::SharedTree;
 use super::workspace::{AttemptDir, allow_running};
@@ -55,8 +55,8 @@ pub struct Extras {
     pub is_kept: bool,
     pub share: Arc<Share>,
     pub is_metered: bool,
-    pub model: Option<ciro_domain::models::ModelRequest>,
-    pub token_limits: Option<ciro_domain::tokens::Tokens>,
+    pub model: Option<ciro_domain::jobs::models::ModelRequest>,
+    pub token_limits: Option<ciro_domain::money::model_tokens::Tokens>,
     pub shared: Vec<Attachment>,
     /// By the names of the shared items that are not stored in the cluster.
     pub shared_uris: std::collections::BTreeMap<String, String>,

@@ -4,7 +4,7 @@
 //! processes are ended ([`super::job_processes`]). Their pipes are read until the last is gone, so that a process that
 //! prints while it saves its work gets no SIGPIPE.
 //!
-//! The command of a [project's run](ciro_domain::project_run) is a runner, which looks after the other processes. So only
+//! The command of a [project's run](ciro_domain::jobs::project_run) is a runner, which looks after the other processes. So only
 //! it is told to end, and its exit ends the attempt.
 
 use std::borrow::Cow;

@@ -1,4 +1,4 @@
-//! Runs a job with [`keep_warm_secs`](ciro_domain::keep_warm) in a process that is kept for the next such job.
+//! Runs a job with [`keep_warm_secs`](ciro_domain::jobs::keep_warm) in a process that is kept for the next such job.
 //!
 //! [`frames`] is the protocol, [`kept`] one process, and [`pool`] has those that are idle.
 //!

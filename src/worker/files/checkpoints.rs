@@ -22,9 +22,9 @@ use ciro_base::wire::proto::mesh::v1::{FileReply, FileRequest, SaveCheckpoint, f
 use ciro_blobs::blob_store::{BlobStore, Missing};
 use ciro_blobs::checkpoint::Packed;
 use ciro_domain::Digest;
-use ciro_domain::checkpoints::ATTEMPT_ENDED;
-use ciro_domain::checkpoints::history::TEXT_MAX;
 use ciro_domain::files::{FileRef, PARTS_MAX};
+use ciro_domain::jobs::checkpoints::ATTEMPT_ENDED;
+use ciro_domain::jobs::checkpoints::history::TEXT_MAX;
 use ciro_mesh::Lane;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;

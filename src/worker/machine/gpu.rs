@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
-use ciro_domain::cuda::Version;
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::plural::counted;
-use ciro_domain::worker::Capabilities;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::jobs::cuda::Version;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::workers::worker::Capabilities;
 use tokio::sync::watch::Sender;
 use tracing::{info, warn};
 

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 
 use ciro_base::wire;
 use ciro_base::wire::proto::job::v1 as proto;
-use ciro_domain::resources::{Resources, is_gpu_model};
-use ciro_domain::worker::Capabilities;
+use ciro_domain::jobs::resources::{Resources, is_gpu_model};
+use ciro_domain::workers::worker::Capabilities;
 
 use super::gpu::{Card, Gpus};
 use crate::attempts::running_attempts::Key;

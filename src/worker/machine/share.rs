@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use ciro_domain::worker::Capabilities;
+use ciro_domain::workers::worker::Capabilities;
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 

@@ -12,7 +12,7 @@ use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{Bid, OpenJob, Pause, Payment};
 use ciro_domain::Price;
-use ciro_domain::metering::charge;
+use ciro_domain::money::metering::charge;
 use tokio_util::sync::CancellationToken;
 
 use crate::attempts::running_attempts::Key;

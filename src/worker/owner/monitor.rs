@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use ciro_base::clock::{self, Backoff};
 use ciro_base::wire::proto::mesh::v1::Standing;
 use ciro_domain::WorkerId;
-use ciro_domain::chain::Felt;
-use ciro_domain::currency::Currency;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::currency::Currency;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

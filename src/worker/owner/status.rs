@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{self as proto, Standing};
-use ciro_domain::chain::Felt;
-use ciro_domain::currency::Currency;
-use ciro_domain::metering::HourlyPrices;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::currency::Currency;
+use ciro_domain::money::metering::HourlyPrices;
 use ciro_domain::{JobId, Price, WorkerId};
 use serde::{Deserialize, Serialize};
 
@@ -244,7 +244,7 @@ impl Market {
 
     /// An amount for people.
     pub fn show(&self, amount: Price) -> String {
-        ciro_domain::currency::show(amount, self.currency.as_ref())
+        ciro_domain::money::currency::show(amount, self.currency.as_ref())
     }
 }
 

@@ -133,7 +133,7 @@ pub async fn has_ollama(url: &str) -> bool {
 ///
 /// Their server is not ready.
 pub async fn models(settings: &Settings) -> Result<Vec<Offer>, String> {
-    match settings.job_type_configs.get(ciro_domain::models::TYPE).map(|job_type| &job_type.action) {
+    match settings.job_type_configs.get(ciro_domain::jobs::models::TYPE).map(|job_type| &job_type.action) {
         Some(Action::Http(server)) => server.survey().await,
         _ => Ok(vec![]),
     }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use ciro_base::wire;
-use ciro_domain::container::ARCHITECTURE;
-use ciro_domain::extension::WorkerExtension;
 use ciro_domain::files::{ANY_VARIABLE, AcceptedInputs, is_variable_name};
-use ciro_domain::shares::PREEMPT_FEATURE;
+use ciro_domain::jobs::container::ARCHITECTURE;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::market::shares::PREEMPT_FEATURE;
 
 use crate::config::{self, Layered};
 use crate::executor::{Action, JobTypeConfig};
@@ -87,7 +87,7 @@ pub(super) fn extensions(
         .map(str::to_owned);
     let saving =
         job_types.iter().filter(|(_, it)| matches!(&it.action, Action::Command(program) if program.has_checkpoints));
-    let features = features.chain(saving.map(|(kind, _)| ciro_domain::checkpoints::feature_of(kind)));
+    let features = features.chain(saving.map(|(kind, _)| ciro_domain::jobs::checkpoints::feature_of(kind)));
     let features = features.chain([format!("{ARCHITECTURE}{}", crate::machine::architecture())]).collect();
     [WorkerExtension::Features(features)].into_iter().chain(accepted).collect()
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_domain::container::full_image_pattern;
+use ciro_domain::jobs::container::full_image_pattern;
 
 use super::{commands, range};
 use crate::config::{self, Layered};

@@ -49,7 +49,7 @@ pub(super) fn warnings(file: &config::File, gpus: &Gpus) -> impl Iterator<Item =
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::worker::Capabilities;
+    use ciro_domain::workers::worker::Capabilities;
 
     use super::*;
     use crate::config::Layered;

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use ciro_base::text_input::bare;
-use ciro_domain::checkpoints::GRACE_MAX_SECS;
-use ciro_domain::currency::Currency;
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::keep_warm;
-use ciro_domain::metering::HourlyPrices;
-use ciro_domain::worker::is_worker_name;
+use ciro_domain::jobs::checkpoints::GRACE_MAX_SECS;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::keep_warm;
+use ciro_domain::money::currency::Currency;
+use ciro_domain::money::metering::HourlyPrices;
+use ciro_domain::workers::worker::is_worker_name;
 
 use super::{Settings, range};
 use crate::bids::unpaid::UnpaidLimit;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ciro_base::operator_files;
-use ciro_domain::extension::WorkerExtension;
+use ciro_domain::jobs::extension::WorkerExtension;
 use toml::Value;
 
 use super::Settings;

@@ -1,6 +1,6 @@
 //! Checks the job types that post to a server.
 
-use ciro_domain::models::{MODELS_MAX, TYPE, is_name};
+use ciro_domain::jobs::models::{MODELS_MAX, TYPE, is_name};
 
 use crate::config::{self, Layered};
 use crate::executor::{ModelRules, Server};

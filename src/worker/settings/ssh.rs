@@ -4,8 +4,8 @@
 
 use std::path::Path;
 
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::ssh::feature_of;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::ssh::feature_of;
 
 use super::Settings;
 use crate::config::{self, Layered};

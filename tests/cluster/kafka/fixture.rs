@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
-use ciro_domain::kafka::{Header, Partition};
+use ciro_domain::journal::kafka::{Header, Partition};
 use ciro_kafka::{
     Delivery, Error, Handle, Intake, Message, Mode, Options, Reader, Record, Security, Start, Timing, Topics, Writer,
 };

@@ -5,7 +5,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ciro_domain::kafka::Header;
+use ciro_domain::journal::kafka::Header;
 use ciro_kafka::Message;
 use prost::Message as _;
 use serde_json::json;

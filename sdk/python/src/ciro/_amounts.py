@@ -1,4 +1,4 @@
-"""Amounts as people write and read them, such as "2.50 EUR". The rules are those of src/domain/currency.rs.
+"""Amounts as people write and read them, such as "2.50 EUR". The rules are those of src/domain/money/currency.rs.
 
 Invariant: an amount that somebody wrote is converted exactly or refused.
 """

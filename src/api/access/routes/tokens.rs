@@ -3,7 +3,7 @@
 //! The node draws the secret. The answer shows it once, and the log gets only its digest.
 
 use ciro_domain::access::{AccessCommand, NewToken, Token, TokenId, TokenSecret};
-use ciro_domain::ledger::PrepaidToken;
+use ciro_domain::money::ledger::PrepaidToken;
 use ciro_domain::{Command, State};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

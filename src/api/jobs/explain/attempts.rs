@@ -1,7 +1,7 @@
 //! The outcome of each attempt, derived from the job's history.
 
 use ciro_domain::Timestamp;
-use ciro_domain::job::{Cause, Job, JobState, Transition};
+use ciro_domain::jobs::job::{Cause, Job, JobState, Transition};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -137,7 +137,7 @@ impl AttemptBody {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::job::{JobError, Source};
+    use ciro_domain::jobs::job::{JobError, Source};
     use ciro_domain::{Digest, JobId};
     use ciro_submission::Submission;
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::unplaced::{GoingPrice, LostBid, UnplacedRound, Why};
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::market::unplaced::{GoingPrice, LostBid, UnplacedRound, Why};
 use ciro_domain::{Job, Timestamp};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -95,14 +95,14 @@ fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
     Some(format!("the job offers {offered}, but has to offer at least {price} to be assigned; {when}"))
 }
 
-pub fn evidence(job: &Job) -> Option<ciro_domain::auction::Evidence> {
+pub fn evidence(job: &Job) -> Option<ciro_domain::market::auction::Evidence> {
     job.leading_run()?.award.opened_evidence()
 }
 
 /// For each worker whose bid lost the job's award, the price at which it would have won.
 pub fn winning_prices(job: &Job) -> BTreeMap<String, String> {
     let evidence = evidence(job);
-    let weights = ciro_domain::score::weights(&job.spec);
+    let weights = ciro_domain::market::score::weights(&job.spec);
     let prices = evidence.iter().flat_map(|evidence| evidence.winning_prices(&weights));
     prices.map(|(worker, price)| (worker.to_string(), price.to_string())).collect()
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ciro_base::soft_state::{Heartbeats, UnavailableType};
-use ciro_domain::lots::{NoPlace, Places};
-use ciro_domain::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
-use ciro_domain::plural::counted;
-use ciro_domain::worker::WorkerState;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::trust::lots::{NoPlace, Places};
+use ciro_domain::workers::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, Worker, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;

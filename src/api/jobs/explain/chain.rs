@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use ciro_chain::{State as Connection, View};
-use ciro_domain::chain::{ESCROW_LOW, Settlement, Stage, StageTransaction};
+use ciro_domain::money::chain::{ESCROW_LOW, Settlement, Stage, StageTransaction};
 use ciro_domain::{Job, State, Timestamp};
 use ciro_submission::settlement::confirmation_name;
 
@@ -37,7 +37,7 @@ fn detail(state: &State, view: Option<&View>, job: &Job, now: Timestamp) -> Stri
     }
 }
 
-fn is_registration(again: &ciro_domain::chain::StageToRetry, job: &Job) -> bool {
+fn is_registration(again: &ciro_domain::money::chain::StageToRetry, job: &Job) -> bool {
     again.item.job == job.id && again.item.stage == Stage::Register
 }
 
@@ -79,7 +79,7 @@ fn chain_is(view: Option<&View>) -> String {
 #[cfg(test)]
 mod tests {
     use ciro_domain::Command;
-    use ciro_domain::chain::{ChainCommand, Confirmation};
+    use ciro_domain::money::chain::{ChainCommand, Confirmation};
 
     use super::*;
     use crate::chain::tests::{act, apply, job, landed, own, state, summary};

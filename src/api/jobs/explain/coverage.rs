@@ -2,7 +2,7 @@
 //!
 //! The command line shows each whole number in these texts as an amount, so they have none.
 
-use ciro_domain::matching::may_win;
+use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, State};
 
 /// For a bid. It is empty if the workers have fixed prices, which no option lowers.

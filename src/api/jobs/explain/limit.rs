@@ -1,8 +1,8 @@
 //! Says in words why a job waits for its client's limit, and what would end that wait.
 
-use ciro_domain::plural::counted;
-use ciro_domain::resources::Resources;
-use ciro_domain::shares::{Limit, LimitWait};
+use ciro_domain::basics::plural::counted;
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::market::shares::{Limit, LimitWait};
 use ciro_domain::{Job, JobId, State};
 
 /// `None` unless the job waits for its limit.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::plural::counted;
-use ciro_domain::queue_position::QueuePosition;
-use ciro_domain::resources::Resources;
-use ciro_domain::worker::WorkerState;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::market::queue_position::QueuePosition;
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, State, Timestamp, Worker, WorkerId};
 
 use crate::fair_shares::turns;

@@ -6,12 +6,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use ciro_base::clock;
-use ciro_domain::ledger::{Balance, Shortage};
-use ciro_domain::matching::{Class, class};
-use ciro_domain::outage_wait::{OutageWait, OutageWaits};
-use ciro_domain::phase::Phase;
-use ciro_domain::plural::{counted, counted_as};
-use ciro_domain::shares::LimitWaits;
+use ciro_domain::basics::plural::{counted, counted_as};
+use ciro_domain::jobs::outage_wait::{OutageWait, OutageWaits};
+use ciro_domain::jobs::phase::Phase;
+use ciro_domain::market::shares::LimitWaits;
+use ciro_domain::money::ledger::{Balance, Shortage};
+use ciro_domain::workers::matching::{Class, class};
 use ciro_domain::{Job, State, Timestamp};
 
 use super::candidates::{Candidates, RankedWorker, live};

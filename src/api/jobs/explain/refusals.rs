@@ -1,8 +1,8 @@
 //! Names the rule by which the leader keeps a waiting job from a free worker.
 
-use ciro_domain::matching::class;
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::unplaced::{UnplacedRound, Why};
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::market::unplaced::{UnplacedRound, Why};
+use ciro_domain::workers::matching::class;
 use ciro_domain::{Job, WorkerId};
 
 use super::candidates::RankedWorker;

@@ -1,7 +1,7 @@
 //! The smallest change of a single requirement that would make a worker suitable.
 
-use ciro_domain::matching::CurrentLoad;
-use ciro_domain::unplaced::{Change, single_changes};
+use ciro_domain::market::unplaced::{Change, single_changes};
+use ciro_domain::workers::matching::CurrentLoad;
 use ciro_domain::{Job, WorkerId};
 use serde::Serialize;
 use utoipa::ToSchema;

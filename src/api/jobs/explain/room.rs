@@ -3,12 +3,12 @@
 //! No sentence promises a time, since later jobs of other clients can overtake this one.
 
 use ciro_base::soft_state::Heartbeats;
-use ciro_domain::job::DAY_SECS;
-use ciro_domain::matching::may_win;
-use ciro_domain::plural::counted_as;
-use ciro_domain::queue_position::QueuePosition;
-use ciro_domain::resources::Resources;
-use ciro_domain::worker::WorkerState;
+use ciro_domain::basics::plural::counted_as;
+use ciro_domain::jobs::job::DAY_SECS;
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::market::queue_position::QueuePosition;
+use ciro_domain::workers::matching::may_win;
+use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, State, Worker, WorkerId};
 
 use super::candidates::{RankedWorker, takes};

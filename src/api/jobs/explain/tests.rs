@@ -1,12 +1,13 @@
 //! The parts of the state that an answer uses. `bench market` measures how long it takes to collect them.
 
 use ciro_domain::apply::Position;
-use ciro_domain::chain::{Confirmation, Policy, SettlementTerms};
 use ciro_domain::command::{Command, LogEntry, Submit};
-use ciro_domain::job::{JobError, JobSpec, Requirements, Source};
-use ciro_domain::matching::CurrentLoad;
-use ciro_domain::worker::{Capabilities, Location};
-use ciro_domain::{Digest, PeerId, State, fixtures};
+use ciro_domain::jobs::job::{JobError, JobSpec, Requirements, Source};
+use ciro_domain::money::chain::{Confirmation, Policy, SettlementTerms};
+use ciro_domain::testing::fixtures;
+use ciro_domain::workers::matching::CurrentLoad;
+use ciro_domain::workers::worker::{Capabilities, Location};
+use ciro_domain::{Digest, PeerId, State};
 
 use super::*;
 use crate::fair_shares::machines::Machines;

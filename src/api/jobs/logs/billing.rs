@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use ciro_base::model::answer::Reader;
-use ciro_domain::feature_level::Rule;
-use ciro_domain::job::Source;
-use ciro_domain::models::ModelCommand;
-use ciro_domain::tokens::Delivered;
+use ciro_domain::basics::feature_level::Rule;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::models::ModelCommand;
+use ciro_domain::money::model_tokens::Delivered;
 use ciro_domain::{Command, Job, State};
 
 /// A metered job pays for its time anyway.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_base::wire::proto::mesh::v1::LogRef;
 use ciro_base::{clock, wire};
-use ciro_domain::worker::Liveness;
+use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Job, JobId, State, WorkerId};
 use ciro_mesh::fetch::{self, Log};
 
@@ -40,7 +40,7 @@ pub(crate) struct LogReader {
     pub offset: u64,
     pub follow: bool,
     /// The client that reads. It [pays](billing) for the answer to its own request.
-    pub payer: Option<ciro_domain::job::Source>,
+    pub payer: Option<ciro_domain::jobs::job::Source>,
 }
 
 #[derive(Default)]

@@ -9,10 +9,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::command::Command;
-use ciro_domain::feature_level::Rule;
 use ciro_domain::files::FileCommand;
-use ciro_domain::models::ModelCommand;
+use ciro_domain::jobs::models::ModelCommand;
 use ciro_domain::{JobId, State};
 use hyper::body::Body;
 use tokio::time::timeout;

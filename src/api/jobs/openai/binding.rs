@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use ciro_domain::feature_level::Rule;
-use ciro_domain::models::ModelCommand;
-use ciro_domain::tokens::Delivered;
+use ciro_domain::basics::feature_level::Rule;
+use ciro_domain::jobs::models::ModelCommand;
+use ciro_domain::money::model_tokens::Delivered;
 use ciro_domain::{Command, JobId, State};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -2,7 +2,7 @@
 
 use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_domain::Job;
-use ciro_domain::models::ModelPath;
+use ciro_domain::jobs::models::ModelPath;
 use serde_json::{Value, json};
 use warp::http::{HeaderValue, StatusCode, header};
 use warp::reply::Response;

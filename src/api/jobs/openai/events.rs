@@ -6,7 +6,7 @@
 use bytes::{Bytes, BytesMut};
 use ciro_base::hash::Hasher;
 use ciro_base::model::answer::{Event, Reader};
-use ciro_domain::tokens::Delivered;
+use ciro_domain::money::model_tokens::Delivered;
 use ciro_domain::{Digest, Job};
 
 #[derive(Default)]

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::State;
-use ciro_domain::models::{ModelPath, ModelTerms, TYPE};
-use ciro_domain::tokens::TokenPrices;
-use ciro_domain::worker::{Worker, WorkerState};
+use ciro_domain::jobs::models::{ModelPath, ModelTerms, TYPE};
+use ciro_domain::money::model_tokens::TokenPrices;
+use ciro_domain::workers::worker::{Worker, WorkerState};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ciro_domain::matching::may_win;
-use ciro_domain::worker::Liveness;
+use ciro_domain::workers::matching::may_win;
+use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{JobId, Price, State, Worker, WorkerId};
 use serde_json::Value;
 

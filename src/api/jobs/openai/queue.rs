@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use ciro_domain::command::Fail;
-use ciro_domain::ledger::Balance;
-use ciro_domain::matching::may_win;
-use ciro_domain::models::{ModelCommand, NO_FIRST_TOKEN};
-use ciro_domain::worker::WorkerState;
-use ciro_domain::{Command, Job, JobId, State, auction};
+use ciro_domain::jobs::models::{ModelCommand, NO_FIRST_TOKEN};
+use ciro_domain::market::auction;
+use ciro_domain::money::ledger::Balance;
+use ciro_domain::workers::matching::may_win;
+use ciro_domain::workers::worker::WorkerState;
+use ciro_domain::{Command, Job, JobId, State};
 use tokio::time::timeout;
 
 use super::wishes::Patience;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use ciro_base::model::request::Demand;
 use ciro_domain::Digest;
-use ciro_domain::feature_level::{MARKET, Rule, needs};
+use ciro_domain::basics::feature_level::{MARKET, Rule, needs};
 use ciro_domain::files::{FileKey, URI};
-use ciro_domain::models::{ModelPath, QUEUE_SECS, TYPE};
+use ciro_domain::jobs::models::{ModelPath, QUEUE_SECS, TYPE};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use warp::http::{HeaderMap, HeaderValue};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro_domain::models::{ModelPath, QUEUE_MAX_SECS};
+use ciro_domain::jobs::models::{ModelPath, QUEUE_MAX_SECS};
 use serde_json::{Map, Value};
 use warp::http::HeaderMap;
 

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{TypeTerms, WorkerTerms};
-use ciro_domain::container::ARCHITECTURE;
-use ciro_domain::metering::{self, HourlyPrices};
-use ciro_domain::worker::{Capabilities, Worker};
-use ciro_domain::{Price, checkpoints};
+use ciro_domain::Price;
+use ciro_domain::jobs::checkpoints;
+use ciro_domain::jobs::container::ARCHITECTURE;
+use ciro_domain::money::metering::{self, HourlyPrices};
+use ciro_domain::workers::worker::{Capabilities, Worker};
 use serde::Serialize;
 use utoipa::ToSchema;
 

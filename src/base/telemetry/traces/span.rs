@@ -3,8 +3,8 @@
 use std::fmt;
 use std::ops::Range;
 
-use ciro_domain::ends::AttemptTimes;
-use ciro_domain::job::Cause;
+use ciro_domain::jobs::job::Cause;
+use ciro_domain::state::ends::AttemptTimes;
 use ciro_domain::{Job, JobId, JobState, Timestamp};
 
 /// A span of a job's trace.

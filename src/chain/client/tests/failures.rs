@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use ciro_domain::chain::{Bounds, Felt, Stage, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::{Bounds, Stage};
 use nix::sys::signal::Signal;
 use serde_json::json;
 

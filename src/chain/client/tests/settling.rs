@@ -1,7 +1,8 @@
 //! Settles jobs on chain, and reads them back.
 
 use ciro_domain::Digest;
-use ciro_domain::chain::{Confirmation, Felt, Stage, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::{Confirmation, Stage};
 use serde_json::json;
 
 use crate::calls::{self, Outcome, Share};

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::telemetry::alarms::{self, AlarmKind};
-use ciro_domain::chain::{Felt, Stage, U256};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::Stage;
 use serde_json::json;
 
 use crate::client::deploy::{Class, declare, instance, invoke};

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::chain::{Bounds, Felt, Transaction};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Bounds, Transaction};
 use serde_json::json;
 
 use crate::client::deploy::{Class, declare};

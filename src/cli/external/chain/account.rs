@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use ciro_chain::keys::{self, ACCOUNT_CLASS, Key};
 use ciro_chain::{Error, Handle, gas};
-use ciro_domain::chain::{Felt, U256};
+use ciro_domain::basics::felt::{Felt, U256};
 use serde_json::{Map, Value, json};
 
 use super::args::{Account, Import, Make, Origin, Show};

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use ciro_config::Environment;
-use ciro_domain::chain::Felt;
-use ciro_domain::currency::Amount;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::currency::Amount;
 
 use crate::node::node_config::assignment;
 use crate::terminal::suggested::environment;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::Price;
-use ciro_domain::chain::Felt;
-use ciro_domain::currency;
-use ciro_domain::vault::OnChain;
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::currency;
+use ciro_domain::money::vault::OnChain;
 use serde_json::{Value, json};
 
 use super::args::{Audit, Chain};

@@ -3,7 +3,7 @@
 use ciro_chain::Handle;
 use ciro_chain::deploy::{self, Deployed, Plan, Step, VaultPlan, deploy};
 use ciro_chain::keys::ACCOUNT_CLASS;
-use ciro_domain::chain::{Felt, U256};
+use ciro_domain::basics::felt::{Felt, U256};
 use serde_json::{Value, json};
 
 use super::args;

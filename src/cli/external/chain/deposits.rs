@@ -12,9 +12,10 @@ use ciro_chain::vault::{self, Summary};
 use ciro_chain::{Handle, calls};
 use ciro_domain::Price;
 use ciro_domain::access::ClientId;
-use ciro_domain::chain::{Call, Felt, U256};
-use ciro_domain::currency::{self, Currency};
-use ciro_domain::vault::OnChain;
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::money::chain::Call;
+use ciro_domain::money::currency::{self, Currency};
+use ciro_domain::money::vault::OnChain;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -307,8 +308,8 @@ mod tests {
 
     #[test]
     fn a_withdrawal_leaves_a_newer_deposit_alone_unless_it_is_asked() {
-        let mut vault = ciro_domain::fixtures::vault();
-        let step = |vault: &ciro_domain::vault::Contents, new_notice| {
+        let mut vault = ciro_domain::testing::fixtures::vault();
+        let step = |vault: &ciro_domain::money::vault::Contents, new_notice| {
             let (none, time) = (Felt::ZERO, vault.time);
             let (notice_secs, min_deposit) = (vault.terms.notice_secs, Price(1));
             let summary = Summary {
@@ -323,7 +324,7 @@ mod tests {
             };
             Step::next(&vault.deposits, &summary, Price(60), new_notice)
         };
-        let next = |vault: &ciro_domain::vault::Contents| step(vault, false);
+        let next = |vault: &ciro_domain::money::vault::Contents| step(vault, false);
         assert_eq!(next(&vault), None);
         vault.deposit(1, ClientId::of("lab"), 100);
         vault.settle(&[(1u64.into(), Price(30))], &[]);

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use ciro_base::tasks::Tasks;
 use ciro_chain::{Error, Handle, Options, Password, Secret, Signer, keys};
 use ciro_config::{Config, PASSWORD_VARIABLE, Sources};
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 
 use super::args::Chain;
 use crate::error::{Failure, Kind};

@@ -1,7 +1,7 @@
 //! `blockchain status|transactions|metrics|job|events|dlq|pay-now|write-off|reset|forget`: commands that ask the nodes
 //! about the chain.
 
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 use serde_json::{Value, json};
 
 use crate::Remote;

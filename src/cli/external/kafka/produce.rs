@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_base::clock;
 use ciro_base::wire::proto::kafka::v1 as proto;
-use ciro_domain::kafka::Header;
+use ciro_domain::journal::kafka::Header;
 use ciro_kafka::{Error, Message, Writer};
 use prost::Message as _;
 use serde_json::json;

@@ -185,7 +185,7 @@ fn job(job: &proto::Job) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::kafka::{Header, Partition};
+    use ciro_domain::journal::kafka::{Header, Partition};
 
     use super::*;
 

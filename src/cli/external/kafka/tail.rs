@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ciro_base::clock;
-use ciro_domain::kafka::Partition;
-use ciro_domain::plural::counted;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::journal::kafka::Partition;
 use ciro_kafka::{Error, Reader, Record, TopicState};
 
 use super::args::{From, Tail};

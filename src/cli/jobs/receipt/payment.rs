@@ -1,9 +1,10 @@
 //! Calculates again what a receipt says that its job owes.
 
 use ciro_api::receipt;
-use ciro_domain::plural::counted;
-use ciro_domain::tokens::{TokenPrices, Tokens};
-use ciro_domain::{Price, metering};
+use ciro_domain::Price;
+use ciro_domain::basics::plural::counted;
+use ciro_domain::money::metering;
+use ciro_domain::money::model_tokens::{TokenPrices, Tokens};
 use serde_json::Value;
 
 use super::{listed_awards, runs, stated};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use ciro_domain::plural::counted_as;
+use ciro_domain::basics::plural::counted_as;
 use serde_json::{Value, json};
 
 use crate::connection::client::{Call, Client, fresh, job_path};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use ciro_base::tasks::Tasks;
 use ciro_domain::State;
-use ciro_domain::feature_level::NEWEST;
+use ciro_domain::basics::feature_level::NEWEST;
 use ciro_storage::testing::bare;
 use openraft::EntryPayload;
 use openraft::storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _};

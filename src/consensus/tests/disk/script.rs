@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::archive::Retain;
+use ciro_domain::state::archive::Retain;
 use ciro_domain::{Command, Timestamp};
 use ciro_storage::Store;
 use futures::stream;
@@ -85,7 +85,7 @@ impl Plan {
         let part = |command: &Command| Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
         let parts: Vec<Encoded> = commands.iter().map(part).collect();
         let data = EncodedEntry(Blob(
-            record(ciro_domain::feature_level::FIRST, Timestamp(1_000_000 + self.index), parts.iter()).unwrap(),
+            record(ciro_domain::basics::feature_level::FIRST, Timestamp(1_000_000 + self.index), parts.iter()).unwrap(),
         ));
         Entry { log_id: log_id(self.term, self.index), payload: EntryPayload::Normal(data) }
     }
@@ -213,7 +213,7 @@ impl OpenStore {
         };
         let tasks = Tasks::new();
         let (log, machine, _) =
-            stores::open_files(&store, ciro_domain::feature_level::NEWEST, Default::default(), &tasks).unwrap();
+            stores::open_files(&store, ciro_domain::basics::feature_level::NEWEST, Default::default(), &tasks).unwrap();
         Self { store, log, machine, tasks }
     }
 

@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::apply::{Applier, cut};
-use crate::chain::{
-    ESCROW_LOW, Felt, JobStage, ParkedStage, SettlementTarget, Stage, StageToPark, StageToRetry, TrackedNonce, U256,
-};
+use crate::basics::felt::{Felt, U256};
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::JobId;
-use crate::job::{Cause, JobError, JobState, Source};
+use crate::jobs::job::{Cause, JobError, JobState, Source};
+use crate::money::chain::{
+    ESCROW_LOW, JobStage, ParkedStage, SettlementTarget, Stage, StageToPark, StageToRetry, TrackedNonce,
+};
 
 /// Error code of a job whose registration failed for good.
 pub(super) const UNREGISTERED: &str = "registration_failed";

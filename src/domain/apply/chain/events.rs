@@ -2,12 +2,13 @@
 
 use super::not_planned;
 use crate::apply::Applier;
-use crate::chain::{Block, PAYMENTS_MAX, Payment, Settlement, SubmittedJob, TAIL_MAX, U256};
+use crate::basics::felt::U256;
+use crate::basics::ids::JobId;
+use crate::command::validate;
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::JobId;
-use crate::index::text_bytes;
-use crate::job::Source;
-use crate::validate;
+use crate::jobs::job::Source;
+use crate::money::chain::{Block, PAYMENTS_MAX, Payment, Settlement, SubmittedJob, TAIL_MAX};
+use crate::state::index::text_bytes;
 
 impl Applier<'_> {
     pub(super) fn events_read(&mut self, from: u64, to: Block, jobs: &[SubmittedJob], payments: &[Payment]) -> Reply {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use super::not_planned;
 use crate::apply::{Applier, cut};
-use crate::chain::{
-    Block, Confirmation, Felt, JobStage, Landed, Stage, StageToRetry, StageTransaction, TrackedNonce, Transaction, U256,
-};
+use crate::basics::felt::{Felt, U256};
+use crate::basics::ids::JobId;
 use crate::command::{Applied, Rejection, Reply};
-use crate::ids::JobId;
-use crate::job::Source;
+use crate::jobs::job::Source;
+use crate::money::chain::{
+    Block, Confirmation, JobStage, Landed, Stage, StageToRetry, StageTransaction, TrackedNonce, Transaction,
+};
 
 /// Number of different revert reasons that are counted separately.
 const REASONS_MAX: usize = 32;

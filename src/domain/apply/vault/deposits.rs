@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use crate::access::ClientId;
 use crate::apply::Applier;
 use crate::apply::lot_ends::LotEnd;
-use crate::feature_level::Rule;
-use crate::ledger::Totals;
-use crate::lots::LotId;
-use crate::vault::{Deposit, Reading};
+use crate::basics::feature_level::Rule;
+use crate::money::ledger::Totals;
+use crate::money::vault::{Deposit, Reading};
+use crate::trust::lots::LotId;
 use crate::{JobId, Price};
 
 const CANCELLED: &str = "the deposit that pays for the job is being withdrawn";

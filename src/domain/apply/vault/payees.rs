@@ -1,10 +1,10 @@
 //! Adds the bills of jobs to the totals of their payees, and makes payouts due.
 
 use crate::apply::Applier;
-use crate::chain::Felt;
+use crate::basics::felt::Felt;
 use crate::command::{Applied, Rejection, Reply};
-use crate::extension::{JobExtension, find_extension};
-use crate::vault::{Payee, Share};
+use crate::jobs::extension::{JobExtension, find_extension};
+use crate::money::vault::{Payee, Share};
 use crate::{Job, JobId, Price, WorkerId};
 
 /// Workers whose addresses a job remembers. Beyond that, the earliest one is paid at the address that it has then.
@@ -119,7 +119,7 @@ impl Applier<'_> {
         }
     }
 
-    /// The amount that was charged for the payee becomes [unassigned](crate::vault::Figures::unassigned).
+    /// The amount that was charged for the payee becomes [unassigned](crate::money::vault::Figures::unassigned).
     pub(super) fn write_off(&mut self, address: Felt) -> Reply {
         if self.state.vault().payees.get(&address).is_none_or(|payee| payee.due <= payee.paid) {
             return Err(Rejection::NotPlanned(format!("no payout to {address} is waiting")));
@@ -152,7 +152,7 @@ impl Applier<'_> {
         }
     }
 
-    /// The earnings of a forgotten payee become [unassigned](crate::vault::Figures::unassigned).
+    /// The earnings of a forgotten payee become [unassigned](crate::money::vault::Figures::unassigned).
     pub(super) fn forget_smallest_payees(&mut self) {
         let vault = &mut self.state.ledger.vault;
         let is_small = |it: &Payee| it.due.0 == 0 && it.payable_at(&vault.head.terms).is_none();

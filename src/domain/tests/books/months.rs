@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 
 use super::people::{correction, world};
 use super::{DAY_SECS, administer, change};
-use crate::archive::Retain;
-use crate::books::payouts::Payee;
-use crate::books::statements::{Cause, Kind, Sheet};
-use crate::books::{BooksCommand, Month};
-use crate::fixtures::payee;
-use crate::restore::Sinks;
+use crate::apply::restore::Sinks;
+use crate::money::books::payouts::Payee;
+use crate::money::books::statements::{Cause, Kind, Sheet};
+use crate::money::books::{BooksCommand, Month};
+use crate::money::vault::{VaultCommand, VaultId};
+use crate::state::archive::Retain;
+use crate::testing::fixtures::payee;
 use crate::tests::fixture::{complete, reread, worker};
 use crate::tests::ledger::{apply, assign};
 use crate::tests::life_cycle::{Dice, seeds};
 use crate::tests::vault::{World, alice};
-use crate::vault::{VaultCommand, VaultId};
 use crate::{Applied, Command, Digest, State};
 
 /// The part of the story that a restore takes back. The chain is not.

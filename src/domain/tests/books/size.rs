@@ -4,9 +4,9 @@ use super::tokens::create;
 use super::{DAY_SECS, change, payment, world};
 use crate::access::{AccessCommand, ClientId};
 use crate::apply::Position;
-use crate::archive::Retain;
-use crate::books::payouts::Payee;
-use crate::books::{BalanceChange, BooksCommand};
+use crate::money::books::payouts::Payee;
+use crate::money::books::{BalanceChange, BooksCommand};
+use crate::state::archive::Retain;
 use crate::tests::fixture::{bytes, complete, register, resident_bytes, spec, submit};
 use crate::{Command, JobId, LogEntry, PeerId, Price, State, WorkerId};
 

@@ -3,12 +3,13 @@
 use super::{DAY_SECS, world};
 use crate::access::{AccessCommand, AccessError, ClientId, NewToken, Right, TOKENS_MAX, TokenId};
 use crate::apply::Position;
+use crate::basics::feature_level::OFFERS;
 use crate::command::{Rejection, Submit};
-use crate::feature_level::OFFERS;
-use crate::job::Source;
+use crate::jobs::job::Source;
+use crate::testing::fixtures;
 use crate::tests::fixture::{job, reread, spec, submit};
 use crate::tests::ledger::{apply, cluster, credit};
-use crate::{Command, LogEntry, State, fixtures};
+use crate::{Command, LogEntry, State};
 
 const DAY_MS: u64 = DAY_SECS * 1_000;
 

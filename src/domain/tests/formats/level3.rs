@@ -3,14 +3,14 @@
 use super::{DIR, kinds_in, update};
 use crate::access::AccessCommand;
 use crate::apply::Position;
+use crate::basics::feature_level::{ACCESS, EXTENSIONS};
 use crate::command::{Command, LogEntry};
-use crate::container::Container;
-use crate::dependencies::{ChildCommand, OutputsOf, ParentOutput};
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::feature_level::{ACCESS, EXTENSIONS};
 use crate::files::{AcceptedInputs, Attachment, Copies, FileCommand, FileKey, FileRef, Kind, Object, Quotas};
-use crate::job::{JobSpec, JobState, Source};
-use crate::resources::Resources;
+use crate::jobs::container::Container;
+use crate::jobs::dependencies::{ChildCommand, OutputsOf, ParentOutput};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::{JobSpec, JobState, Source};
+use crate::jobs::resources::Resources;
 use crate::tests::fixture::{bytes, check, complete, job, keep, register, spec, submit, worker};
 use crate::{Digest, Price, State, Timestamp};
 

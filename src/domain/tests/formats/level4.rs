@@ -2,21 +2,21 @@
 
 use super::{assert_states, kinds_in, update};
 use crate::access::{AccessCommand, Right};
-use crate::check::{Check, Judge};
-use crate::checkpoints::Save;
-use crate::container::ImageOptions;
-use crate::currency::Currency;
-use crate::dependencies::EndedParent;
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::feature_level::MARKET;
+use crate::basics::feature_level::MARKET;
 use crate::files::{Attachment, Copies, FileCommand, FileKey, FileRef};
-use crate::job::Source;
-use crate::lots::LotCommand;
-use crate::metering::HourlyPrices;
-use crate::models::{ModelPath, ModelRequest, Models};
+use crate::jobs::checkpoints::Save;
+use crate::jobs::container::ImageOptions;
+use crate::jobs::dependencies::EndedParent;
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::Source;
+use crate::jobs::models::{ModelPath, ModelRequest, Models};
+use crate::money::currency::Currency;
+use crate::money::metering::HourlyPrices;
 use crate::tests::fixture::{bytes, fail, job, register, spec, submit, worker};
 use crate::tests::{access, strangers};
 use crate::trust::WorkerChoice;
+use crate::trust::check::{Check, Judge};
+use crate::trust::lots::LotCommand;
 use crate::{Command, Digest, JobSpec, Price};
 
 const DIGEST: Digest = Digest([1; 32]);

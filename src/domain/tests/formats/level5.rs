@@ -3,22 +3,22 @@
 
 use super::{assert_states, kinds_in, update};
 use crate::access::{AccessCommand, ClientId, Right};
-use crate::checkpoints::history::{Failure, Gap, Notes};
-use crate::checkpoints::{Content, Save, SaveCommand};
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::feature_level::BILLS;
+use crate::basics::feature_level::BILLS;
 use crate::files::{Copies, FileCommand, FileKey, FileRef};
-use crate::fixtures::{self, payee};
-use crate::hourly::HourlyPart;
-use crate::job::Source;
-use crate::known_time::Confirmation;
-use crate::ledger::PrepaidToken;
-use crate::lots::LotCommand;
-use crate::models::{ModelCommand, ModelDetails, ModelLimits, ModelPath, ModelRequest, ModelTerms};
+use crate::jobs::checkpoints::history::{Failure, Gap, Notes};
+use crate::jobs::checkpoints::{Content, Save, SaveCommand};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::Source;
+use crate::jobs::models::{ModelCommand, ModelDetails, ModelLimits, ModelPath, ModelRequest, ModelTerms};
+use crate::money::hourly::HourlyPart;
+use crate::money::known_time::Confirmation;
+use crate::money::ledger::PrepaidToken;
+use crate::money::model_tokens::{Delivered, RunTokens, TokenPrices, Tokens, Usage};
+use crate::money::vault::{Reading, VaultCommand};
+use crate::testing::fixtures::{self, payee};
 use crate::tests::fixture::{bytes, job, register, spec, submit, worker};
 use crate::tests::{access, life_cycle, vault};
-use crate::tokens::{Delivered, RunTokens, TokenPrices, Tokens, Usage};
-use crate::vault::{Reading, VaultCommand};
+use crate::trust::lots::LotCommand;
 use crate::{Command, Digest, JobSpec, Price, Timestamp};
 
 const DIGEST: Digest = Digest([1; 32]);

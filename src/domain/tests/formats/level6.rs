@@ -3,20 +3,20 @@
 
 use super::{assert_states, kinds_in, update};
 use crate::access::{AccessCommand, Grant, TicketCommand, TokenId};
-use crate::books::payouts::{NewPayment, Payee, PaymentId};
-use crate::books::{BalanceChange, BooksCommand};
-use crate::currency::Currency;
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::feature_level::OFFERS;
-use crate::fixtures::payee;
+use crate::basics::feature_level::OFFERS;
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::money::books::payouts::{NewPayment, Payee, PaymentId};
+use crate::money::books::{BalanceChange, BooksCommand};
+use crate::money::currency::Currency;
+use crate::money::vault::VaultCommand;
+use crate::testing::fixtures::payee;
 use crate::tests::fixture::{bytes, job, register, spec, submit, worker};
 use crate::tests::life_cycle;
-use crate::vault::VaultCommand;
 use crate::{Command, Digest, JobSpec, Price};
 
 /// Also with the extensions that only `apply` adds, because stored jobs have them.
 pub(super) fn commands() -> Vec<Command> {
-    let cuda = JobExtension::Cuda(crate::cuda::CudaNeeds { cuda: "12.4".parse().ok(), ..Default::default() });
+    let cuda = JobExtension::Cuda(crate::jobs::cuda::CudaNeeds { cuda: "12.4".parse().ok(), ..Default::default() });
     let extensions = [
         JobExtension::OwnersPrice,
         JobExtension::FromCredit,

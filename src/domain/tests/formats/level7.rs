@@ -4,9 +4,9 @@
 
 use super::{assert_states, kinds_in, update};
 use crate::Command;
-use crate::books::payouts::Payee;
-use crate::feature_level::PEOPLE;
-use crate::fixtures::payee;
+use crate::basics::feature_level::PEOPLE;
+use crate::money::books::payouts::Payee;
+use crate::testing::fixtures::payee;
 use crate::tests::batches;
 use crate::tests::books::people::{binding, correction, end_warning, sample};
 use crate::tests::fixture::bytes;

@@ -4,9 +4,9 @@ use goldenscript::ArgumentConsumer;
 
 use super::Outcome;
 use crate::command::Complete;
-use crate::extension::WorkerExtension;
+use crate::jobs::extension::WorkerExtension;
 use crate::journal::Sink;
-use crate::price_limit::Escalation;
+use crate::market::price_limit::Escalation;
 use crate::tests::fixture::{job, register, spec, submit, worker};
 use crate::{Command, JobId, Price, Timestamp, WorkerId};
 

@@ -5,13 +5,13 @@ use goldenscript::ArgumentConsumer;
 use super::arguments::{job_arg, milliseconds, number, text, worker_arg};
 use super::{Outcome, Story, lines, name_of, time};
 use crate::access::AccessCommand;
-use crate::check::Check;
-use crate::checkpoints::Save;
-use crate::dependencies::{ChildCommand, Verdict};
-use crate::extension::JobExtension;
 use crate::files::{Copies, FileCommand, FileRef, Object};
-use crate::lots::LotCommand;
+use crate::jobs::checkpoints::Save;
+use crate::jobs::dependencies::{ChildCommand, Verdict};
+use crate::jobs::extension::JobExtension;
 use crate::tests::fixture::job;
+use crate::trust::check::Check;
+use crate::trust::lots::LotCommand;
 use crate::{Command, Digest, JobId, JobSpec, Timestamp};
 
 /// Reads the options of `submit` that are extensions.

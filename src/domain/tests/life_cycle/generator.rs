@@ -5,19 +5,19 @@
 //! later feature levels.
 
 use crate::access::AccessCommand;
-use crate::chain::{Confirmation, Policy, SettlementTerms};
-use crate::check::{Check, Judge};
-use crate::checkpoints::Save;
 use crate::command::{Complete, Fail, Submit};
-use crate::container::Container;
-use crate::dependencies::{ChildCommand, OutputsOf, ParentOutput};
-use crate::extension::{JobExtension, WorkerExtension};
 use crate::files::{AcceptedInputs, Copies, FileCommand, FileRef, Object};
-use crate::job::{Input, Retry, Source};
-use crate::lots::LotCommand;
-use crate::resources::Resources;
+use crate::jobs::checkpoints::Save;
+use crate::jobs::container::Container;
+use crate::jobs::dependencies::{ChildCommand, OutputsOf, ParentOutput};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::{Input, Retry, Source};
+use crate::jobs::resources::Resources;
+use crate::money::chain::{Confirmation, Policy, SettlementTerms};
 use crate::trust::WorkerChoice;
-use crate::worker::{Capabilities, Liveness, Location};
+use crate::trust::check::{Check, Judge};
+use crate::trust::lots::LotCommand;
+use crate::workers::worker::{Capabilities, Liveness, Location};
 use crate::{Command, Digest, Job, JobId, JobSpec, LogEntry, PeerId, Price, State, WorkerId};
 
 const WORKERS: u64 = 9;

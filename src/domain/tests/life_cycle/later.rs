@@ -6,19 +6,20 @@ use super::generator::{Dice, Generator};
 use crate::access::{
     AccessCommand, Caller, ClientId, Decided, Grant, Identity, Premises, Right, TicketCommand, TokenId,
 };
-use crate::batches::{BatchCommand, BatchKey, Entry};
-use crate::books::payouts::{NewPayment, PaymentId};
-use crate::books::{BalanceChange, BooksCommand};
-use crate::calls::CallsNote;
-use crate::checkpoints::SaveCommand;
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::feature_level::{BILLS, PEOPLE, RUNS, Rule};
+use crate::basics::feature_level::{BILLS, PEOPLE, RUNS, Rule};
 use crate::files::{FileCommand, FileRef};
-use crate::job::Source;
-use crate::project_run::{self, Labels, Unsaved};
-use crate::shares::{Limit, PREEMPT_FEATURE, ShareCommand};
-use crate::ssh::{self, Ssh};
-use crate::{Command, Digest, LogEntry, Price, State, fixtures};
+use crate::jobs::batches::{BatchCommand, BatchKey, Entry};
+use crate::jobs::calls::CallsNote;
+use crate::jobs::checkpoints::SaveCommand;
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::Source;
+use crate::jobs::project_run::{self, Labels, Unsaved};
+use crate::jobs::ssh::{self, Ssh};
+use crate::market::shares::{Limit, PREEMPT_FEATURE, ShareCommand};
+use crate::money::books::payouts::{NewPayment, PaymentId};
+use crate::money::books::{BalanceChange, BooksCommand};
+use crate::testing::fixtures;
+use crate::{Command, Digest, LogEntry, Price, State};
 
 /// The client of [`fixtures::create_token`].
 const PAYER: &str = "alice";

@@ -10,7 +10,7 @@ use std::io::Write as _;
 
 use super::generator::Generator;
 use super::{later, play};
-use crate::feature_level::{BILLS, PEOPLE};
+use crate::basics::feature_level::{BILLS, PEOPLE};
 use crate::{Digest, Job, State};
 
 /// Everything that a job says about money.

@@ -2,11 +2,12 @@
 
 use super::generator::Dice;
 use crate::access::{AccessCommand, ClientId};
-use crate::extension::{JobExtension, WorkerExtension};
 use crate::files::ANY_VARIABLE;
-use crate::job::Source;
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::job::Source;
+use crate::testing::fixtures;
 use crate::tests::fixture;
-use crate::{Command, JobId, PeerId, Price, fixtures};
+use crate::{Command, JobId, PeerId, Price};
 
 /// The award is refused for a reserved name, and for a worker without the feature.
 pub(super) fn award_with_variable(dice: &mut Dice) -> Vec<Command> {

@@ -7,11 +7,12 @@ use super::generator::Generator;
 use super::{ENTRIES, later, seeds};
 use crate::access::{Right, TokenId};
 use crate::apply::Position;
-use crate::chain::Felt;
-use crate::feature_level::{BILLS, NEWEST};
+use crate::basics::feature_level::{BILLS, NEWEST};
+use crate::basics::felt::Felt;
+use crate::money::vault::{Contents, VaultCommand};
+use crate::testing::{fixtures, invariants};
 use crate::tests::vault::alice;
-use crate::vault::{Contents, VaultCommand};
-use crate::{Command, LogEntry, Price, State, fixtures, invariants};
+use crate::{Command, LogEntry, Price, State};
 
 const NOTICE_SECS: u64 = 20;
 

@@ -7,10 +7,10 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Digest;
-use crate::checkpoints::Save;
 use crate::command::Fail;
 use crate::files::{Copies, FileCommand, FileKey, FileRef, Object};
-use crate::worker::Liveness;
+use crate::jobs::checkpoints::Save;
+use crate::workers::worker::Liveness;
 
 fn file(content: u8) -> FileRef {
     FileRef { sha256: Digest::of(&[content]), size: 1 }
@@ -45,7 +45,7 @@ fn cancel() -> Command {
 impl Market {
     fn saving(max_price: u128, max_attempts: u32) -> Self {
         let extensions = [JobExtension::Metered, JobExtension::SaveEverySecs(1)].into();
-        let retry = crate::job::Retry { max_attempts, ..Default::default() }.into();
+        let retry = crate::jobs::job::Retry { max_attempts, ..Default::default() }.into();
         let spec =
             JobSpec { timeout_secs: 10, max_price: Some(Price(max_price)), retry, extensions, ..fixtures::spec() };
         let mut market = Self::new();

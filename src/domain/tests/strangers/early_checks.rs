@@ -2,9 +2,9 @@
 
 use super::lots::{checked, small_check};
 use super::*;
-use crate::check::{Check, Judge, NOT_REPEATABLE};
 use crate::command::Fail;
-use crate::lots::{IDLE_MS, STUCK_MS};
+use crate::trust::check::{Check, Judge, NOT_REPEATABLE};
+use crate::trust::lots::{IDLE_MS, STUCK_MS};
 
 fn market(jobs: u8, spec: &JobSpec) -> Market {
     let mut market = Market::new();

@@ -3,7 +3,7 @@
 use super::*;
 use crate::Digest;
 use crate::access::{Caller, ClientId, ClientSecret, Grant, Identity, Right, TicketCommand, TokenSecret};
-use crate::job::Source;
+use crate::jobs::job::Source;
 
 const DAY: u64 = 86_400_000;
 
@@ -132,7 +132,7 @@ fn a_type_without_a_sandbox_takes_any_variable_only_from_its_level_on_and_on_a_w
     let refused = Err("worker_not_available");
     assert_eq!(lab.award(job(1), new), refused);
 
-    lab.must(Command::RaiseLevel { to: crate::feature_level::RUNS });
+    lab.must(Command::RaiseLevel { to: crate::basics::feature_level::RUNS });
     assert_eq!(fixture::reread(&lab.0).worker(worker(new)), lab.0.worker(worker(new)));
     assert_eq!([older, sandboxed].map(|n| lab.award(job(1), n)), [refused; 2]);
     assert_eq!([1, 2, 3].map(|n| lab.award(job(n), new)), [Ok(1), refused, refused]);

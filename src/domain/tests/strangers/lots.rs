@@ -1,10 +1,10 @@
 //! Results of strangers are held in lots, and count only when a sample has passed.
 
 use super::*;
-use crate::check::{Check, Judge, NO_VERDICT, NOT_REPEATABLE};
 use crate::files::{Copies, FileCommand, Kind, Object};
-use crate::lots::IDLE_MS;
-use crate::reputation::HOUR_MS;
+use crate::trust::check::{Check, Judge, NO_VERDICT, NOT_REPEATABLE};
+use crate::trust::lots::IDLE_MS;
+use crate::workers::reputation::HOUR_MS;
 use crate::{Digest, Timestamp};
 
 /// A sample of 2, and for 10 jobs a budget of two lots.
@@ -81,8 +81,9 @@ fn results_are_held_until_their_sample_has_passed() {
         assert_eq!((market.output(n), report.results, report.sample, report.cost), (Some("right"), 4, 2, Price(20)));
     }
     let events = market.0.journal().after(0, usize::MAX);
-    let results =
-        events.iter().filter(|it| market.0.output_topic(&it.event) == Some(crate::kafka::OutputTopic::Results));
+    let results = events
+        .iter()
+        .filter(|it| market.0.output_topic(&it.event) == Some(crate::journal::kafka::OutputTopic::Results));
     assert_eq!(results.count(), 5, "Kafka gets no result of a check");
 }
 

@@ -1,9 +1,9 @@
 //! Metered jobs pay for their time, however their client ends them. Every bid here is 10, for a timeout of 10 s.
 
 use super::*;
-use crate::check::Check;
 use crate::command::{Complete, Fail};
-use crate::worker::Liveness;
+use crate::trust::check::Check;
+use crate::workers::worker::Liveness;
 
 fn metered() -> JobSpec {
     JobSpec { timeout_secs: 10, ..spec_with(JobExtension::Metered) }
@@ -102,7 +102,7 @@ fn a_streamed_job_has_no_further_attempt_and_owes_its_bid_unless_the_worker_fail
 
 pub(super) fn samples() -> Vec<State> {
     let mut market = Market::new().running(&metered());
-    market.must(Command::SetCurrency(Some(crate::currency::Currency::strk())));
+    market.must(Command::SetCurrency(Some(crate::money::currency::Currency::strk())));
     market.after(5_000, result(2_000)).unwrap();
     vec![market.0]
 }

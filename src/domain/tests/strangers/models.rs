@@ -2,11 +2,12 @@
 
 use super::{Market, registration};
 use crate::command::Fail;
-use crate::extension::{JobExtension, WorkerExtension};
-use crate::models::{ModelCommand, ModelDetails, ModelLimits, ModelPath, ModelRequest, ModelTerms, Models};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::models::{ModelCommand, ModelDetails, ModelLimits, ModelPath, ModelRequest, ModelTerms, Models};
+use crate::money::model_tokens::{Delivered, TokenPrices, Tokens, Usage};
+use crate::testing::fixtures;
 use crate::tests::fixture::{self, job, worker};
-use crate::tokens::{Delivered, TokenPrices, Tokens, Usage};
-use crate::{Command, JobSpec, JobState, Price, fixtures};
+use crate::{Command, JobSpec, JobState, Price};
 
 /// 1 for a token in, and 2 for a token out.
 const PRICES: TokenPrices = TokenPrices { input: Price(1_000_000), output: Price(2_000_000) };

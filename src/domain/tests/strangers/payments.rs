@@ -1,14 +1,15 @@
 //! The payment of each kind of job for each end of an attempt. The bid is 1 000 for a timeout of 100 s.
 
 use super::*;
-use crate::check::{Check, Judge};
-use crate::checkpoints::Save;
+use crate::Digest;
+use crate::basics::feature_level::{BILLS, NEWEST};
 use crate::command::Fail;
-use crate::feature_level::{BILLS, NEWEST};
 use crate::files::{Copies, FileCommand, FileRef, Object};
-use crate::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
-use crate::tokens::{Delivered, TokenPrices, Usage};
-use crate::{Digest, metering};
+use crate::jobs::checkpoints::Save;
+use crate::jobs::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
+use crate::money::metering;
+use crate::money::model_tokens::{Delivered, TokenPrices, Usage};
+use crate::trust::check::{Check, Judge};
 
 const STRANGER: u8 = 3;
 const BID: u128 = 1_000;

@@ -3,8 +3,8 @@
 use super::*;
 use crate::Digest;
 use crate::command::Fail;
-use crate::reputation::SAFE_FLOOR;
 use crate::trust::WorkerChoice;
+use crate::workers::reputation::SAFE_FLOOR;
 
 const UNAVAILABLE: Result<u32, &str> = Err("worker_not_available");
 

@@ -2,10 +2,10 @@
 
 use super::*;
 use crate::access::{AccessCommand, Right, TokenId};
-use crate::check::Check;
-use crate::extension::JobExtension;
-use crate::feature_level::OFFERS;
-use crate::lots::LotCommand;
+use crate::basics::feature_level::OFFERS;
+use crate::jobs::extension::JobExtension;
+use crate::trust::check::Check;
+use crate::trust::lots::LotCommand;
 
 fn world(deposit: u128) -> World {
     let mut world = World::with_deposit(deposit);
@@ -138,7 +138,7 @@ fn a_debt_that_cannot_be_paid_is_written_off_and_its_money_is_unassigned() {
 
 #[test]
 fn from_level_7_on_a_payout_that_is_under_way_is_neither_written_off_nor_paid_again() {
-    use crate::chain::{Call, ChainCommand, Transaction};
+    use crate::money::chain::{Call, ChainCommand, Transaction};
     use crate::tests::chain::{felt, target, transaction};
 
     let send = |world: &mut World| {
@@ -147,7 +147,7 @@ fn from_level_7_on_a_payout_that_is_under_way_is_neither_written_off_nor_paid_ag
         apply(&mut world.state, Command::Chain(ChainCommand::Prepare { transaction: transaction.into(), through: 0 }))
     };
     let accepts = |world: &mut World, command| apply(&mut world.state, Command::Vault(command)).is_ok();
-    for level in [OFFERS, crate::feature_level::PEOPLE] {
+    for level in [OFFERS, crate::basics::feature_level::PEOPLE] {
         let mut world = world(1_000);
         apply(&mut world.state, Command::RaiseLevel { to: level }).unwrap();
         apply(&mut world.state, Command::Chain(ChainCommand::RaiseEpoch { target: target(1), least: 0 })).unwrap();

@@ -3,9 +3,10 @@
 use ciro_base::tasks::Tasks;
 use ciro_chain::testing::endpoint::{Answer, Endpoint, SEPOLIA, options};
 use ciro_domain::command::Submit;
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
 use ciro_domain::state::LIMITS;
-use ciro_domain::{Digest, JobSpec, fixtures};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Digest, JobSpec};
 use serde_json::json;
 
 use super::*;

@@ -1,8 +1,8 @@
 //! What records become, and that a dead letter holds the whole record.
 
 use ciro_domain::Command;
-use ciro_domain::job::Input;
-use ciro_domain::kafka::{Ingest, Item};
+use ciro_domain::jobs::job::Input;
+use ciro_domain::journal::kafka::{Ingest, Item};
 use ciro_submission::{Callbacks, ErrorKind};
 
 use super::*;
@@ -29,7 +29,7 @@ fn rules(now: u64, known: &dyn Fn(JobId) -> bool) -> Rules<'_> {
         now: Timestamp(now),
         clock_skew_ms: 0,
         min_payment: None,
-        level: ciro_domain::feature_level::FIRST,
+        level: ciro_domain::basics::feature_level::FIRST,
         may_pay: &|_| Ok(()),
         known,
     }
@@ -148,7 +148,7 @@ fn a_job_past_its_deadline_is_a_dead_letter_unless_it_is_a_repeat() {
 
 #[test]
 fn a_job_that_the_contract_would_refuse_is_a_dead_letter_unless_it_is_a_repeat() {
-    use ciro_domain::chain::{Confirmation, Policy};
+    use ciro_domain::money::chain::{Confirmation, Policy};
     use ciro_submission::settlement::Defaults;
     let defaults = Defaults {
         policy: Some(Policy::SettleLater),
@@ -164,7 +164,7 @@ fn a_job_that_the_contract_would_refuse_is_a_dead_letter_unless_it_is_a_repeat()
             now: Timestamp(9),
             clock_skew_ms: 0,
             min_payment,
-            level: ciro_domain::feature_level::FIRST,
+            level: ciro_domain::basics::feature_level::FIRST,
             may_pay: &|_| Ok(()),
             known,
         })

@@ -6,7 +6,7 @@ use ciro_base::clock;
 use ciro_domain::apply::Position;
 use ciro_domain::command::LogEntry as Logged;
 use ciro_domain::journal::Sink;
-use ciro_domain::sink_backlog::{Backlog, Limit};
+use ciro_domain::journal::sink_backlog::{Backlog, Limit};
 use ciro_domain::{JobId, State};
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
@@ -57,7 +57,7 @@ fn batch_at(buffers: &mut PartitionBuffers, batch_limits: BatchLimits, at: Insta
             now: NOW,
             clock_skew_ms: 0,
             min_payment: None,
-            level: ciro_domain::feature_level::FIRST,
+            level: ciro_domain::basics::feature_level::FIRST,
             may_pay: &|_| Ok(()),
             known: &|_: JobId| false,
         },

@@ -2,8 +2,8 @@
 //! records that this one has read.
 
 use ciro_domain::Command;
-use ciro_domain::feature_level::ACCESS;
-use ciro_domain::kafka::Partition;
+use ciro_domain::basics::feature_level::ACCESS;
+use ciro_domain::journal::kafka::Partition;
 
 use super::{Sent, Session};
 

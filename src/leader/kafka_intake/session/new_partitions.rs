@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ciro_domain::kafka::{Ingest, Intake, Partition};
+use ciro_domain::journal::kafka::{Ingest, Intake, Partition};
 use ciro_domain::{Command, State};
 use ciro_kafka::{OffsetRange, TopicState};
 use tracing::{debug, info};

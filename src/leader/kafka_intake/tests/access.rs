@@ -2,9 +2,9 @@
 
 use ciro_consensus::testing::cluster::steady;
 use ciro_domain::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Right, TokenId};
-use ciro_domain::chain::Confirmation;
-use ciro_domain::feature_level::ACCESS;
-use ciro_domain::fixtures;
+use ciro_domain::basics::feature_level::ACCESS;
+use ciro_domain::money::chain::Confirmation;
+use ciro_domain::testing::fixtures;
 use ciro_submission::SubmissionLimits;
 use ciro_submission::settlement::Defaults;
 

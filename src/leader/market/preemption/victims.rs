@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::matching::may_win;
-use ciro_domain::resources::{Resources, Room};
-use ciro_domain::run::Run;
+use ciro_domain::jobs::resources::{Resources, Room};
+use ciro_domain::jobs::run::Run;
+use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
 
 use crate::leases::millis;

@@ -1,6 +1,6 @@
 //! Each test lets some runs end, one after the other, and reads a worker's factors. Workers below 4 are trusted.
 
-use ciro_domain::fixtures;
+use ciro_domain::testing::fixtures;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 

@@ -1,7 +1,8 @@
 //! Rounds with free slots and waiting slots.
 
-use ciro_domain::resources::Room;
-use ciro_domain::{PeerId, Price, fixtures};
+use ciro_domain::jobs::resources::Room;
+use ciro_domain::testing::fixtures;
+use ciro_domain::{PeerId, Price};
 
 use super::*;
 use crate::market::fanout::Recipients;

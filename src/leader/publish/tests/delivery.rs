@@ -9,7 +9,7 @@ use ciro_base::tasks::Tasks;
 use ciro_base::wire::proto::kafka::v1 as proto;
 use ciro_consensus::Raft;
 use ciro_domain::journal::Sink;
-use ciro_domain::kafka::{Header, OutputTopic, Partition};
+use ciro_domain::journal::kafka::{Header, OutputTopic, Partition};
 use ciro_domain::{Command, Timestamp};
 use ciro_kafka::{
     self as kafka, Delivery, Handle, Intake, Message, Mode, Record, Security, Start, Timing, Topics, broker,

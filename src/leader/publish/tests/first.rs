@@ -2,7 +2,7 @@
 
 use ciro_base::wire::proto::kafka::v1 as proto;
 use ciro_domain::Command;
-use ciro_domain::archive::Retain;
+use ciro_domain::state::archive::Retain;
 
 use super::delivery::{Bench, as_message, counted};
 use super::fixture::{assign, complete, decoded, ingest, job, letter, register, submit};

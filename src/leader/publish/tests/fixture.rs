@@ -2,10 +2,12 @@
 
 use ciro_domain::apply::Position;
 use ciro_domain::command::{Complete, Fail, LogEntry, Submit};
-use ciro_domain::job::{JobSpec, Retry, Source};
-use ciro_domain::kafka::{DeadLetter, Header, Ingest, Item as Taken, Partition};
-use ciro_domain::worker::{Capabilities, Location};
-use ciro_domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures, kafka};
+use ciro_domain::jobs::job::{JobSpec, Retry, Source};
+use ciro_domain::journal::kafka;
+use ciro_domain::journal::kafka::{DeadLetter, Header, Ingest, Item as Taken, Partition};
+use ciro_domain::testing::fixtures;
+use ciro_domain::workers::worker::{Capabilities, Location};
+use ciro_domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId};
 use ciro_kafka::{Message, Topics};
 
 use crate::publish::batch::{Batch, Item};

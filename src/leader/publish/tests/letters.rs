@@ -1,7 +1,7 @@
 //! Dead letters, and their replays.
 
 use ciro_domain::Command;
-use ciro_domain::kafka::DeadLetter;
+use ciro_domain::journal::kafka::DeadLetter;
 
 use super::fixture::{World, header, ingest, letter, named, outlet, shown};
 use crate::publish::form::{RecordForm, Refused};

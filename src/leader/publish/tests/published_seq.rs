@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_domain::Digest;
-use ciro_domain::restore::Sinks;
+use ciro_domain::apply::restore::Sinks;
 use ciro_kafka::PublishedSeq;
 
 use super::delivery::{Bench, SEND};

@@ -2,8 +2,8 @@
 
 use ciro_base::wire::proto::kafka::v1 as proto;
 use ciro_domain::journal::Sink;
-use ciro_domain::kafka::OutputTopic;
-use ciro_domain::worker::Liveness;
+use ciro_domain::journal::kafka::OutputTopic;
+use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Command, Digest};
 use ciro_kafka::Message;
 

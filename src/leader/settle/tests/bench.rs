@@ -7,8 +7,9 @@ use ciro_chain::deploy::Plan;
 use ciro_chain::testing::devnet::{Devnet, Site, plan};
 use ciro_chain::{Details, EstimateError, Handle, Options as ChainOptions, calls, keys};
 use ciro_consensus::Raft;
-use ciro_domain::chain::{Bounds, Call, ChainCommand, ChainState, Felt, JobStage, Transaction, U256};
+use ciro_domain::basics::felt::{Felt, U256};
 use ciro_domain::journal::Sink;
+use ciro_domain::money::chain::{Bounds, Call, ChainCommand, ChainState, JobStage, Transaction};
 use ciro_domain::{Command, JobId, State};
 use serde_json::json;
 

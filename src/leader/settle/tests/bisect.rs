@@ -2,7 +2,7 @@
 
 use ciro_chain::{Error, RejectedTransaction, RejectionKind};
 use ciro_domain::JobId;
-use ciro_domain::chain::{Bounds, Stage};
+use ciro_domain::money::chain::{Bounds, Stage};
 use futures::executor::block_on;
 use proptest::prelude::*;
 

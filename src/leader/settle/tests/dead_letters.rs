@@ -1,10 +1,10 @@
 //! Which parked items are retried, and which are dropped.
 
 use ciro_domain::apply::Position;
-use ciro_domain::chain::{Policy, StageToPark};
 use ciro_domain::command::LogEntry;
-use ciro_domain::job::{JobSpec, Source};
+use ciro_domain::jobs::job::{JobSpec, Source};
 use ciro_domain::journal::Sink;
+use ciro_domain::money::chain::{Policy, StageToPark};
 use ciro_domain::{Command, Price, Timestamp};
 
 use super::*;

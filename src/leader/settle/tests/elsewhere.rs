@@ -5,7 +5,8 @@ use ciro_base::clock;
 use ciro_chain::deploy::Plan;
 use ciro_chain::testing::devnet::{self, Devnet};
 use ciro_chain::{ContractVersion, Handle, Options};
-use ciro_domain::chain::{ChainCommand, Felt};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::ChainCommand;
 
 use super::bench::Bench;
 use super::fixture::{assign, complete, submit};

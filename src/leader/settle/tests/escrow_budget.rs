@@ -1,8 +1,8 @@
 //! Who may be charged, and how much money is left for escrow.
 
 use ciro_base::clock;
-use ciro_domain::chain::{Call, ESCROW_LOW, Policy, Stage, StageToPark};
-use ciro_domain::job::Source;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::money::chain::{Call, ESCROW_LOW, Policy, Stage, StageToPark};
 use ciro_domain::{Command, JobId, Price};
 
 use super::*;
@@ -88,7 +88,7 @@ fn a_job_that_is_too_dear_is_put_aside_and_the_others_go_on() {
     world.park(&world.plan_at(&context, ROOMY));
 
     // With enough money, both are sent.
-    world.act(ciro_domain::chain::ChainCommand::Retry { seq: 2 });
+    world.act(ciro_domain::money::chain::ChainCommand::Retry { seq: 2 });
     assert_eq!(codes(&world.retry_plan_at(&context, ROOMY)), [(2, ESCROW_LOW)], "not yet");
     assert_eq!(shown(&world.retry_plan_at(&with_escrow_limit(251), ROOMY).items), ["2 register j2 1", "5 assign j2 1"]);
 }

@@ -2,7 +2,7 @@
 
 use ciro_chain::testing::revert_code;
 use ciro_chain::{Account, Contract, ContractVersion, Token};
-use ciro_domain::chain::Felt;
+use ciro_domain::basics::felt::Felt;
 
 use super::*;
 

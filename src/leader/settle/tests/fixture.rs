@@ -2,15 +2,17 @@
 
 use ciro_chain::ContractVersion;
 use ciro_domain::apply::Position;
-use ciro_domain::chain::{
-    Block, Bounds, ChainCommand, Confirmation, Felt, JobStage, Landed, Policy, SettlementTarget, SettlementTerms,
-    Stage, Transaction,
-};
+use ciro_domain::basics::felt::Felt;
 use ciro_domain::command::{Complete, Fail, LogEntry, Submit};
-use ciro_domain::job::{JobSpec, Retry, Source};
+use ciro_domain::jobs::job::{JobSpec, Retry, Source};
 use ciro_domain::journal::Sink;
-use ciro_domain::worker::{Capabilities, Location};
-use ciro_domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId, fixtures};
+use ciro_domain::money::chain::{
+    Block, Bounds, ChainCommand, Confirmation, JobStage, Landed, Policy, SettlementTarget, SettlementTerms, Stage,
+    Transaction,
+};
+use ciro_domain::testing::fixtures;
+use ciro_domain::workers::worker::{Capabilities, Location};
+use ciro_domain::{Command, Digest, JobId, PeerId, Price, State, Timestamp, WorkerId};
 
 use crate::settle::plan::{Plan, TransactionLimits};
 use crate::settle::stage_calls::SettlementContext;

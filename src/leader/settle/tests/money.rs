@@ -3,8 +3,9 @@
 
 use ciro_chain::calls;
 use ciro_chain::testing::devnet::item;
-use ciro_domain::chain::{Call, ChainCommand, ESCROW_LOW, Felt, ParkedStage, Policy, Stage, U256};
-use ciro_domain::job::Source;
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::jobs::job::Source;
+use ciro_domain::money::chain::{Call, ChainCommand, ESCROW_LOW, ParkedStage, Policy, Stage};
 use ciro_domain::{Command, JobId, JobSpec, Price};
 
 use super::bench::Bench;

@@ -8,8 +8,9 @@ use ciro_chain::Handle;
 use ciro_chain::testing::gateway::Gateway;
 use ciro_consensus::Raft;
 use ciro_domain::Command;
-use ciro_domain::chain::{Block, ChainCommand, ChainState, Felt, Policy, TAIL_MAX};
+use ciro_domain::basics::felt::Felt;
 use ciro_domain::journal::Sink;
+use ciro_domain::money::chain::{Block, ChainCommand, ChainState, Policy, TAIL_MAX};
 
 use super::bench::until;
 use super::fixture::{address, job, life, register, submit, submit_for, worker};

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ciro_domain::Timestamp;
-use ciro_domain::chain::{Block, Bounds, Felt, Transaction};
+use ciro_domain::basics::felt::Felt;
+use ciro_domain::money::chain::{Block, Bounds, Transaction};
 use proptest::prelude::*;
 
 use super::*;

@@ -10,11 +10,12 @@ use crate::settle::plan::{Plan, TRIES, TransactionLimits};
 use crate::settle::stage_calls::{NO_PAYOUT_ADDRESS, SettlementContext, can_be_paid};
 use ciro_chain::calls::{self, Outcome};
 use ciro_chain::{ContractVersion, Share, gas};
-use ciro_domain::chain::{
-    Block, ChainCommand, Felt, JobStage, Policy, SettlementTarget, Stage, StageToPark, SubmittedJob, U256,
-};
-use ciro_domain::job::Source;
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::jobs::job::Source;
 use ciro_domain::journal::Sink;
+use ciro_domain::money::chain::{
+    Block, ChainCommand, JobStage, Policy, SettlementTarget, Stage, StageToPark, SubmittedJob,
+};
 use ciro_domain::{Command, Digest, Price};
 use proptest::prelude::*;
 

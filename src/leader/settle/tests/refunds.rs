@@ -1,7 +1,7 @@
 //! A job that fails, is retried and fails again has two ends in the journal, but only one escrow.
 
 use ciro_domain::Command;
-use ciro_domain::chain::{ChainCommand, Stage};
+use ciro_domain::money::chain::{ChainCommand, Stage};
 
 use super::fixture::{ROOMY, World, assign, cancel, fail, job, register, stages, submit};
 

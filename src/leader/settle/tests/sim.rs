@@ -14,11 +14,11 @@ use ciro_chain::{
     State as Connection, Token, VaultOptions, View, calls,
 };
 use ciro_consensus as consensus;
-use ciro_domain::chain::{
-    Block, Bounds, Call, ChainCommand, Felt, JobStage, Landed, SettlementTarget, Transaction, U256,
-};
+use ciro_domain::basics::felt::{Felt, U256};
 use ciro_domain::command::Reply;
-use ciro_domain::{Digest, JobId, State, Timestamp, fixtures};
+use ciro_domain::money::chain::{Block, Bounds, Call, ChainCommand, JobStage, Landed, SettlementTarget, Transaction};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Digest, JobId, State, Timestamp};
 use futures::executor::LocalPool;
 use futures::task::LocalSpawnExt as _;
 use parking_lot::Mutex;

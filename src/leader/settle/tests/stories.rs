@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_chain::{Handle, JobStatus, Options, calls, fees};
-use ciro_domain::chain::{
-    Call, ChainCommand, ChainState, Confirmation, Felt, Policy, SettlementTerms, Transaction, U256,
-};
-use ciro_domain::job::{JobState, Source};
+use ciro_domain::basics::felt::{Felt, U256};
+use ciro_domain::jobs::job::{JobState, Source};
 use ciro_domain::journal::Sink;
+use ciro_domain::money::chain::{Call, ChainCommand, ChainState, Confirmation, Policy, SettlementTerms, Transaction};
 use ciro_domain::{JobId, Price};
 use serde_json::json;
 

@@ -7,8 +7,9 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_chain::calls;
 use ciro_chain::testing::endpoint;
 use ciro_domain::apply::Position;
-use ciro_domain::chain::{Block, Confirmation, Felt, Landed, SettlementTarget, Stage, Transaction};
+use ciro_domain::basics::felt::Felt;
 use ciro_domain::command::LogEntry;
+use ciro_domain::money::chain::{Block, Confirmation, Landed, SettlementTarget, Stage, Transaction};
 use ciro_domain::{Command, Timestamp};
 
 use super::*;

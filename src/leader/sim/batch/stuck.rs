@@ -1,8 +1,9 @@
 //! Batches that cannot be checked: each job ends or waits for a reason, and ends when it is cancelled.
 
-use ciro_domain::check::{Check, Judge};
-use ciro_domain::lots::STUCK_MS;
-use ciro_domain::{Job, JobSpec, invariants};
+use ciro_domain::testing::invariants;
+use ciro_domain::trust::check::{Check, Judge};
+use ciro_domain::trust::lots::STUCK_MS;
+use ciro_domain::{Job, JobSpec};
 
 use super::*;
 
@@ -48,7 +49,7 @@ impl Batch {
             let worker = state.worker(hand.identity.id()).unwrap();
             let is_paid = job.spec.max_price.is_none_or(|most| hand.bidder().price <= most);
             is_paid
-                && ciro_domain::matching::may_win(&job.spec, worker, None)
+                && ciro_domain::workers::matching::may_win(&job.spec, worker, None)
                 && state.places().refusal(&job.spec, worker).is_none()
         };
         job.needs_run() && !self.hands.iter().any(could_win)

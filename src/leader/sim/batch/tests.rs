@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ciro_domain::job::Cause;
-use ciro_domain::restore::Sinks;
-use ciro_domain::{JobState, State, invariants};
+use ciro_domain::apply::restore::Sinks;
+use ciro_domain::jobs::job::Cause;
+use ciro_domain::testing::invariants;
+use ciro_domain::{JobState, State};
 
 use super::*;
 use crate::sim::tests::number;

@@ -2,10 +2,11 @@
 
 use ciro_domain::access::ClientId;
 use ciro_domain::command::Submit;
-use ciro_domain::extension::JobExtension;
-use ciro_domain::job::Source;
-use ciro_domain::resources::Resources;
-use ciro_domain::{Command, Digest, JobId, JobSpec, JobState, Price, fixtures};
+use ciro_domain::jobs::extension::JobExtension;
+use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Digest, JobId, JobSpec, JobState, Price};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 

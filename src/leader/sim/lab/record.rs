@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::resources::Resources;
-use ciro_domain::{Job, JobId, JobState, Price, State, WorkerId, invariants};
+use ciro_domain::jobs::resources::Resources;
+use ciro_domain::testing::invariants;
+use ciro_domain::{Job, JobId, JobState, Price, State, WorkerId};
 
 use super::machines::Machine;
 use super::{CREDIT, Rounds};

@@ -1,6 +1,6 @@
 //! A lab trusts its expensive server, and admits cheap PCs to its closed cluster.
 
-use ciro_domain::score::Policy;
+use ciro_domain::market::score::Policy;
 
 use super::hands::End;
 use super::*;

@@ -1,9 +1,9 @@
 //! Batches that are paid from a balance.
 
 use ciro_domain::access::ClientId;
-use ciro_domain::invariants;
-use ciro_domain::ledger::Balance;
-use ciro_domain::unplaced::Why;
+use ciro_domain::market::unplaced::Why;
+use ciro_domain::money::ledger::Balance;
+use ciro_domain::testing::invariants;
 
 use super::hands::HONEST_PER_HOUR;
 use super::*;

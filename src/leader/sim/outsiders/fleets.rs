@@ -10,7 +10,7 @@
 
 mod cases;
 
-use ciro_domain::score::{Policy, Weights};
+use ciro_domain::market::score::{Policy, Weights};
 use rand::seq::IndexedRandom as _;
 
 use super::search::{between, seeds};

@@ -1,11 +1,15 @@
 //! The workers of these simulations: what they ask, and how their runs end.
 
-use ciro_domain::checkpoints::Save;
-use ciro_domain::extension::WorkerExtension;
 use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
-use ciro_domain::metering::HourlyPrices;
-use ciro_domain::tokens::{TokenPrices, Tokens, Usage};
-use ciro_domain::{Command, Digest, JobSpec, Price, checkpoints, fixtures, metering, resources};
+use ciro_domain::jobs::checkpoints;
+use ciro_domain::jobs::checkpoints::Save;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::resources;
+use ciro_domain::money::metering;
+use ciro_domain::money::metering::HourlyPrices;
+use ciro_domain::money::model_tokens::{TokenPrices, Tokens, Usage};
+use ciro_domain::testing::fixtures;
+use ciro_domain::{Command, Digest, JobSpec, Price};
 use ciro_mesh::Identity;
 
 use crate::sim::combined::models_at;

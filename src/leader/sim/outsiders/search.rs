@@ -7,9 +7,9 @@
 //! ```
 
 use ciro_domain::access::ClientId;
-use ciro_domain::models::ModelLimits;
-use ciro_domain::score::Policy;
-use ciro_domain::tokens::Tokens;
+use ciro_domain::jobs::models::ModelLimits;
+use ciro_domain::market::score::Policy;
+use ciro_domain::money::model_tokens::Tokens;
 use rand::seq::IndexedRandom as _;
 
 use super::hands::{End, TOKENS};

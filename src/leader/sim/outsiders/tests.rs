@@ -1,6 +1,6 @@
 //! Each client's bill and time, compared with those of a cluster without outsiders.
 
-use ciro_domain::score::Policy;
+use ciro_domain::market::score::Policy;
 
 use super::*;
 use crate::sim::tests::number;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::{Price, metering};
+use ciro_domain::Price;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::money::metering;
 use ciro_worker::RunningAttempts;
 use rand::Rng as _;
 use rand::rngs::StdRng;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use ciro_base::wire::proto::mesh::v1::Assignment;
 use ciro_domain::Command;
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::waiting_slots::SHORT_MIN_MS;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::market::waiting_slots::SHORT_MIN_MS;
 use ciro_worker::bids::bidder::WaitingTerms;
 use ciro_worker::{Line, Turn};
 

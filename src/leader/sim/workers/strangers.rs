@@ -1,11 +1,14 @@
 //! Trusted workers and cheats among the simulated workers.
 
 use ciro_domain::access::AccessCommand;
-use ciro_domain::attempt_end::FAILURES;
-use ciro_domain::extension::WorkerExtension;
-use ciro_domain::feature_level::NEWEST;
-use ciro_domain::run::Run;
-use ciro_domain::{Command, JobId, Price, checkpoints, metering, resources};
+use ciro_domain::basics::feature_level::NEWEST;
+use ciro_domain::jobs::attempt_end::FAILURES;
+use ciro_domain::jobs::checkpoints;
+use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::jobs::resources;
+use ciro_domain::jobs::run::Run;
+use ciro_domain::money::metering;
+use ciro_domain::{Command, JobId, Price};
 use ciro_mesh::Identity;
 use rand::Rng as _;
 use rand::seq::IteratorRandom as _;
@@ -94,10 +97,13 @@ impl World {
 
 impl SimWorker {
     fn sell_by_the_hour(&mut self) {
-        let common = [resources::FEATURE, metering::FEATURE, checkpoints::FEATURE, ciro_domain::project_run::FEATURE]
-            .map(str::to_owned);
-        let of_types =
-            self.terms.keys().flat_map(|kind| [checkpoints::feature_of(kind), ciro_domain::ssh::feature_of(kind)]);
+        let common =
+            [resources::FEATURE, metering::FEATURE, checkpoints::FEATURE, ciro_domain::jobs::project_run::FEATURE]
+                .map(str::to_owned);
+        let of_types = self
+            .terms
+            .keys()
+            .flat_map(|kind| [checkpoints::feature_of(kind), ciro_domain::jobs::ssh::feature_of(kind)]);
         let features = WorkerExtension::Features(common.into_iter().chain(of_types).collect());
         let others = self.capabilities.extensions.iter().filter(|it| !matches!(it, WorkerExtension::Features(_)));
         let models = combined::models(self.id.0[1].is_multiple_of(2));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use ciro_base::wire::proto::mesh::v1::Payment;
-use ciro_domain::metering::HourlyPrices;
+use ciro_domain::money::metering::HourlyPrices;
 
 use super::*;
 

@@ -81,7 +81,7 @@ pub(super) struct Ready {
     /// How containers get GPUs, or why they cannot.
     pub gpus: Result<GpuAccess, String>,
     /// The newest version that their driver supports.
-    pub cuda: Option<ciro_domain::cuda::Version>,
+    pub cuda: Option<ciro_domain::jobs::cuda::Version>,
 }
 
 /// The state of a container, from `inspect`.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ciro_domain::cuda::Version;
+use ciro_domain::jobs::cuda::Version;
 
 use super::info::Info;
 use crate::machine::gpu::Gpus;

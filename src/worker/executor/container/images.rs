@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::tasks::Tasks;
 use ciro_base::{clock, files, wire};
-use ciro_domain::container::IMAGE_UNAVAILABLE;
+use ciro_domain::jobs::container::IMAGE_UNAVAILABLE;
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 
@@ -70,7 +70,7 @@ pub struct Config {
 
 impl Config {
     /// From a value such as `cuda>=12.4 brand=tesla,driver>=470`.
-    fn required_cuda(&self) -> Option<ciro_domain::cuda::Version> {
+    fn required_cuda(&self) -> Option<ciro_domain::jobs::cuda::Version> {
         self.variable("NVIDIA_REQUIRE_CUDA")?
             .split([' ', ','])
             .find_map(|rule| rule.strip_prefix("cuda>=")?.parse().ok())

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use ciro_domain::cuda::Version;
+use ciro_domain::jobs::cuda::Version;
 use serde_json::Value;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -9,8 +9,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use ciro_domain::container::Container;
 use ciro_domain::files::is_variable_name;
+use ciro_domain::jobs::container::Container;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use nix::unistd::{getegid, geteuid};
 

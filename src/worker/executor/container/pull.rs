@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ciro_base::soft_state::Progress;
-use ciro_domain::container::pull_secs;
+use ciro_domain::jobs::container::pull_secs;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::sync::Notify;
 

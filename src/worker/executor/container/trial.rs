@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ciro_blobs::archive::{self, Content, Entries};
-use ciro_domain::container::Container;
-use ciro_domain::resources::Resources;
+use ciro_domain::jobs::container::Container;
+use ciro_domain::jobs::resources::Resources;
 use ciro_domain::{Digest, JobId};
 
 use super::engine::{Engine, answer};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_domain::models::{MODELS_MAX, is_name};
+use ciro_domain::jobs::models::{MODELS_MAX, is_name};
 use serde_json::Value;
 
 /// The key of the prices for all models without their own.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_domain::models::ModelPath;
+use ciro_domain::jobs::models::ModelPath;
 use parking_lot::Mutex;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_base::model::request::Demand;
-use ciro_domain::models::{HTTP_STATUS, ModelPath};
+use ciro_domain::jobs::models::{HTTP_STATUS, ModelPath};
 use reqwest::RequestBuilder;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use ciro_base::model::answer::{self, Flaw};
-use ciro_domain::models::ModelPath;
+use ciro_domain::jobs::models::ModelPath;
 
 use super::Server;
 use crate::executor::{Attempt, Failure};

@@ -1,7 +1,7 @@
 //! Commands that are kept from one job to the next.
 
 use ciro_base::secret::Secret;
-use ciro_domain::resources::Resources;
+use ciro_domain::jobs::resources::Resources;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use ciro_domain::Digest;
-use ciro_domain::waiting_slots::SHORT_MIN_MS;
+use ciro_domain::market::waiting_slots::SHORT_MIN_MS;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::cuda::Version;
+use ciro_domain::jobs::cuda::Version;
 
 use super::Card;
 

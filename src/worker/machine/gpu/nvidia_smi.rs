@@ -8,7 +8,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use ciro_base::clock;
-use ciro_domain::cuda::Version;
+use ciro_domain::jobs::cuda::Version;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 

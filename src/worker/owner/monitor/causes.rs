@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{Pause, RefusedJob, Standing};
-use ciro_domain::refusal::AwardRefusal;
-use ciro_domain::reputation::FLOOR;
+use ciro_domain::market::refusal::AwardRefusal;
+use ciro_domain::workers::reputation::FLOOR;
 
 use crate::bids::skip::Skip;
 use crate::owner::activity::Activity;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ciro_base::tasks::Tasks;
-use ciro_domain::feature_level::NEWEST;
+use ciro_domain::basics::feature_level::NEWEST;
 use serde_json::json;
 
 use super::NEVER;

@@ -210,7 +210,7 @@ def _check_money(placement: Placement, seconds: int, funds: Funds) -> None:
 
 
 def full_image_name(name: str) -> str:
-    """As in `src/domain/container.rs`. The node refuses a name that is not valid."""
+    """As in `src/domain/jobs/container.rs`. The node refuses a name that is not valid."""
     first, slash, rest = name.partition("/")
     has_registry = slash and ("." in first or ":" in first or first == "localhost")
     registry, path = (first, rest) if has_registry else ("docker.io", name)

@@ -2,8 +2,8 @@
 //! also the limit for one file.
 
 use super::*;
-use crate::checkpoints::{Content, PARTS, SaveCommand};
 use crate::files::Quotas;
+use crate::jobs::checkpoints::{Content, PARTS, SaveCommand};
 
 /// An attempt, its worker, and the number of its save.
 type Turn = (u32, u8, u32);

@@ -1,10 +1,10 @@
 //! Feature level 8: jobs that are not resumable, small checkpoints in parts, and the last save of a run.
 
 use super::*;
-use crate::checkpoints::{Content, PARTS, SaveCommand};
-use crate::feature_level::RUNS;
+use crate::basics::feature_level::RUNS;
 use crate::files::{Kind, Place};
-use crate::project_run::{self, Labels, Unsaved};
+use crate::jobs::checkpoints::{Content, PARTS, SaveCommand};
+use crate::jobs::project_run::{self, Labels, Unsaved};
 
 fn run() -> JobExtension {
     JobExtension::Run(Labels { project: "nets".to_owned(), command: "python train.py".to_owned() }.into())
@@ -31,7 +31,7 @@ impl Market {
             }
             market.must(register);
         }
-        let key = FileKey::of(crate::job::Source::Api, file(9).sha256);
+        let key = FileKey::of(crate::jobs::job::Source::Api, file(9).sha256);
         market.must(FileCommand::Put { key, size: 1, kind: Kind::Upload, copies: copies() }.into());
         let extensions = [&[JobExtension::Metered, JobExtension::SaveEverySecs(1)], extensions].concat().into();
         market.submit(1, &JobSpec { timeout_secs: 10, extensions, ..fixtures::spec() }).unwrap();

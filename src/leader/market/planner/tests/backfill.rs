@@ -1,10 +1,10 @@
 //! A worker with four slots and two cards, and jobs that need more than a slot.
 
 use ciro_domain::access::ClientId;
-use ciro_domain::extension::{JobExtension, WorkerExtension};
-use ciro_domain::job::Requirements;
-use ciro_domain::resources::{FEATURE, Resources};
-use ciro_domain::worker::Capabilities;
+use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
+use ciro_domain::jobs::job::Requirements;
+use ciro_domain::jobs::resources::{FEATURE, Resources};
+use ciro_domain::workers::worker::Capabilities;
 
 use super::*;
 use crate::market::scan::BACKOFF_UNFIT;

@@ -2,8 +2,8 @@
 
 use ciro_domain::command::Complete;
 use ciro_domain::files::FileRef;
-use ciro_domain::matching::class;
-use ciro_domain::worker::{Capabilities, Liveness};
+use ciro_domain::workers::matching::class;
+use ciro_domain::workers::worker::{Capabilities, Liveness};
 
 use super::*;
 use crate::market::backoffs::{BACKOFF_FIRST, BACKOFF_MAX};
@@ -149,7 +149,13 @@ fn the_cheapest_wins_once_all_were_asked_although_jobs_differ_in_size() {
     let mut winners = Vec::new();
     for turn in 0..100 {
         crowd.submit(JobSpec {
-            weights: Some(ciro_domain::score::Weights { price: 1, time: 0, reputation: 0, load: 0, distance: 0 }),
+            weights: Some(ciro_domain::market::score::Weights {
+                price: 1,
+                time: 0,
+                reputation: 0,
+                load: 0,
+                distance: 0,
+            }),
             ..fixtures::spec()
         });
         winners.extend(crowd.round([10, 10_000, 300][turn % 3]));
@@ -160,7 +166,7 @@ fn the_cheapest_wins_once_all_were_asked_although_jobs_differ_in_size() {
 #[test]
 fn the_cheapest_win_rounds_with_several_jobs_once_all_were_asked() {
     let mut crowd = Crowd::of(1_000);
-    let by_price = ciro_domain::score::Weights { price: 1, time: 0, reputation: 0, load: 0, distance: 0 };
+    let by_price = ciro_domain::market::score::Weights { price: 1, time: 0, reputation: 0, load: 0, distance: 0 };
     let mut round = |_| {
         (0..8).for_each(|_| _ = crowd.submit(JobSpec { weights: Some(by_price), ..fixtures::spec() }));
         crowd.round(1).into_iter().max()

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use ciro_base::model::request::Demand;
-use ciro_domain::models::ModelPath;
+use ciro_domain::jobs::models::ModelPath;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};

@@ -1,0 +1,95 @@
+//! How long a job waits for a worker that went offline during its run.
+//!
+//! A break of the network must not cost more work than it saves time. So the grace grows with the age of the run, and
+//! a young run has none. The leader keeps to it when it offers jobs and ends leases. The log does not depend on it.
+//! A run that no other worker could take over [waits longer](crate::jobs::outage_wait).
+
+use super::extension::find_extension;
+use super::job::Job;
+use super::phase::RunPhase;
+use super::run::Run;
+use crate::basics::ids::WorkerId;
+use crate::basics::time::Timestamp;
+
+/// Longest grace that a job may set, in seconds.
+pub const GRACE_MAX_SECS: u32 = 86_400;
+
+/// The default grace: none below this age of the run, else a share of the age within bounds.
+const YOUNG_MS: u64 = 20_000;
+const AGE_SHARE: u64 = 4;
+const DEFAULT_MIN_MS: u64 = 15_000;
+const DEFAULT_MAX_MS: u64 = 600_000;
+
+fn default_ms(age_ms: u64) -> u64 {
+    if age_ms < YOUNG_MS { 0 } else { (age_ms / AGE_SHARE).clamp(DEFAULT_MIN_MS, DEFAULT_MAX_MS) }
+}
+
+impl Job {
+    /// The grace that the client has set.
+    pub fn disconnect_grace_secs(&self) -> Option<u32> {
+        find_extension!(self.spec, DisconnectGraceSecs).copied()
+    }
+
+    /// When the grace of a run ends. `None` if the run is not disconnected.
+    pub fn grace_until(&self, run: &Run) -> Option<Timestamp> {
+        let RunPhase::Disconnected(since) = run.phase() else { return None };
+        let age_ms = since.since(run.award.started_at?);
+        Some(since.after_ms(self.disconnect_grace_secs().map_or(default_ms(age_ms), |secs| u64::from(secs) * 1_000)))
+    }
+
+    pub fn is_in_grace(&self, run: &Run, now: Timestamp) -> bool {
+        self.grace_until(run).is_some_and(|until| now < until)
+    }
+
+    /// Whether another award could cost a run that is in its grace.
+    ///
+    /// `has_ended` is a guess from a closed connection, and a tunnel or load balancer closes connections too. So it ends
+    /// only the default grace, never one that the client has set.
+    pub fn waits_for_worker(&self, now: Timestamp, has_ended: &dyn Fn(WorkerId) -> bool) -> bool {
+        let is_given_up = |run: &Run| self.disconnect_grace_secs().is_none() && has_ended(run.award.worker);
+        self.runs.len() >= self.runs_max()
+            && self.runs.iter().any(|run| self.is_in_grace(run, now) && !is_given_up(run))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::apply::Position;
+    use crate::jobs::extension::JobExtension;
+    use crate::testing::fixtures;
+    use crate::workers::worker::Liveness;
+    use crate::{Command, JobId, LogEntry, PeerId, Price};
+
+    use super::*;
+
+    /// A job whose worker went offline after it had run for `age_secs`, and the time of that.
+    fn disconnected_after(age_secs: u64) -> (Job, Timestamp) {
+        let (job, worker) = (JobId([1; 16]), PeerId([1; 32]));
+        let assign = Command::Assign { job, attempt: 1, worker, price: Price(0), lease_ms: 9, evidence: None };
+        let mut state = fixtures::state(worker, 1, [job], vec![assign, Command::Started { job, attempt: 1, worker }]);
+        assert!(!state.job(job).unwrap().waits_for_worker(state.now(), &|_| false), "the worker is online");
+        let (at, offline) = (state.now().after_ms(age_secs * 1_000), Liveness::Offline);
+        let commands = vec![Command::SetLiveness { worker, liveness: offline }];
+        state.apply(Position { index: 2, term: 1 }, &LogEntry { at, commands });
+        (Job::clone(state.job(job).unwrap()), at)
+    }
+
+    #[test]
+    fn the_grace_grows_with_the_age_of_the_run() {
+        let grace_secs = |age_secs| {
+            let (job, at) = disconnected_after(age_secs);
+            job.grace_until(&job.runs[0]).unwrap().since(at) / 1_000
+        };
+        assert_eq!([0, 19, 20, 180, 3_600].map(grace_secs), [0, 0, 15, 45, 600]);
+    }
+
+    #[test]
+    fn a_closed_connection_ends_the_default_grace_but_not_that_of_the_client() {
+        let (job, at) = disconnected_after(60);
+        assert_eq!([false, true].map(|has_ended| job.waits_for_worker(at, &|_| has_ended)), [true, false]);
+        let (mut job, at) = disconnected_after(1);
+        job.spec.extensions = [JobExtension::DisconnectGraceSecs(60)].into();
+        let waits = |ms, has_ended| job.waits_for_worker(at.after_ms(ms), &|_| has_ended);
+        assert_eq!([waits(59_999, false), waits(60_000, false), waits(0, true)], [true, false, true]);
+    }
+}

@@ -1,0 +1,395 @@
+//! Runs of a job, and votes on its result.
+//!
+//! A job with redundancy k is awarded to k workers, each with its own attempt number. A run that delivers a result
+//! has voted and waits for the others. The job is decided once more than half of k votes agree, on an output digest
+//! or on "this job cannot be run"; the remaining runs are then cancelled. If no majority is possible any more, or no
+//! worker was found for a long time, the round ends without a decision: all its runs end, and the next round begins
+//! if the job may fail again.
+//!
+//! From feature level 4 on, a round without a possible majority first gets up to [`EXTRA_RUNS_MAX`] more runs, and
+//! keeps its votes. The votes of trusted workers outweigh those of strangers.
+//!
+//! A job without redundancy has one run, and no vote except a [held result](crate::trust::check).
+//!
+//! A run is disconnected while its worker is offline. Other workers may be awarded its place;
+//! until one is, the worker may return and continue the run.
+//!
+//! Invariants
+//!
+//! * A worker has at most one run, and so one vote, per round of a job.
+//! * A vote never changes.
+//! * There are at most [`Job::runs_max`] runs and votes together, disconnected runs included.
+//! * A run is disconnected exactly as long as its worker is offline.
+//!
+//! Absent: consequences for the workers, which `apply` decides.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::extension::{JobExtension, find_extension};
+use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
+use crate::basics::feature_level::Rule;
+use crate::basics::felt::Felt;
+use crate::basics::ids::{Digest, Price, WorkerId};
+use crate::basics::time::Timestamp;
+use crate::command::Complete;
+use crate::market::score::Nearness;
+use crate::workers::worker::Worker;
+
+/// How long votes wait for another worker, in milliseconds, before the round ends. Waiting votes take up space that
+/// other jobs with redundancy need.
+pub const STALLED_MS: u64 = 300_000;
+
+/// Runs that split votes can add to one round.
+pub const EXTRA_RUNS_MAX: u8 = 2;
+
+/// One award and its result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    pub attempt: u32,
+    pub award: Award,
+    /// Only with redundancy, while disconnected, or while its result is held.
+    pub voting: Option<Box<RunVote>>,
+}
+
+/// The additional data of a run with redundancy, or of one that is disconnected.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunVote {
+    /// Declared location of the worker at the time of the award; only with redundancy.
+    pub region: String,
+    pub country: String,
+    pub vote: Option<Vote>,
+    /// Since when the run has voted, or has been disconnected if it has no vote.
+    pub waits_since: Option<Timestamp>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Vote {
+    Output(Outcome),
+    /// The run failed, and its worker says that a retry cannot help.
+    Failure(JobError),
+}
+
+/// Result of counting the votes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Tally {
+    /// A majority is still possible.
+    Open,
+    /// A majority delivered this output.
+    Agreed(Digest),
+    /// A majority says that the job cannot be run.
+    Fails(JobError),
+    /// No majority is possible any more.
+    Hung,
+}
+
+impl Vote {
+    /// The decision that the vote asks for.
+    fn alone(&self) -> Tally {
+        match self {
+            Self::Output(outcome) => Tally::Agreed(outcome.output_sha256),
+            Self::Failure(error) => Tally::Fails(error.clone()),
+        }
+    }
+
+    fn supports(&self, tally: &Tally) -> bool {
+        match (self, tally) {
+            (Self::Output(outcome), Tally::Agreed(digest)) => outcome.output_sha256 == *digest,
+            (Self::Failure(_), Tally::Fails(_)) => true,
+            _ => false,
+        }
+    }
+}
+
+impl Run {
+    pub fn vote(&self) -> Option<&Vote> {
+        self.voting.as_ref()?.vote.as_ref()
+    }
+
+    /// The output that the run voted for.
+    pub fn output(&self) -> Option<&Outcome> {
+        match self.vote()? {
+            Vote::Output(outcome) => Some(outcome),
+            Vote::Failure(_) => None,
+        }
+    }
+
+    pub fn voted_at(&self) -> Option<Timestamp> {
+        self.vote().and(self.voting.as_ref()?.waits_since)
+    }
+}
+
+impl Job {
+    /// Number of workers that run the job independently.
+    pub fn redundancy(&self) -> usize {
+        usize::from(self.spec.redundancy.max(1))
+    }
+
+    pub fn extra_runs(&self) -> u8 {
+        find_extension!(self.spec, ExtraRuns).copied().unwrap_or(0)
+    }
+
+    /// Number of runs in the current round.
+    pub fn runs_max(&self) -> usize {
+        self.redundancy() + usize::from(self.extra_runs())
+    }
+
+    /// Drops the runs and votes of the current round.
+    pub(crate) fn clear_round(&mut self) {
+        use JobExtension::{ContextAbove, ExtraRuns, Streamed, Suspects};
+        self.runs = Vec::new();
+        self.spec.remove_extensions(|it| matches!(it, ExtraRuns(_) | Streamed | Suspects(_) | ContextAbove(_)));
+    }
+
+    fn trusted_runs(&self) -> &[u32] {
+        find_extension!(self.spec, TrustedRuns).map_or(&[], |all| all)
+    }
+
+    /// Whether the worker of this attempt was trusted while it ran.
+    pub fn was_trusted(&self, attempt: u32) -> bool {
+        self.trusted_runs().contains(&attempt)
+    }
+
+    /// Whether the worker of the [leading run](Self::leading_run) was trusted.
+    pub fn has_trusted_worker(&self) -> bool {
+        self.leading_run().is_some_and(|run| self.was_trusted(run.attempt))
+    }
+
+    /// Whether a stranger has made a checkpoint of the job, or an output that it got from a parent.
+    pub fn rests_on_strangers(&self) -> bool {
+        let is_own = |attempt| self.leading_run().is_some_and(|run| run.attempt == attempt);
+        let mut earlier = self.paid_runs().iter().map(|paid| paid.run.attempt).filter(|attempt| !is_own(*attempt));
+        self.spec.extensions.contains(&JobExtension::UntrustedInputs)
+            || earlier.any(|attempt| !self.was_trusted(attempt))
+    }
+
+    /// Whether trusted workers have made the job's result, and all that it rests on.
+    pub fn is_result_trusted(&self) -> bool {
+        self.has_trusted_worker() && !self.rests_on_strangers()
+    }
+
+    /// Also forgets the attempts that the history no longer has, unless they have saved work.
+    pub(crate) fn set_trusted(&mut self, attempt: u32, is_trusted: bool, level: u32) {
+        let has_saved = |attempt| {
+            level >= Rule::TrustedInputs.level() && self.paid_runs().iter().any(|it| it.run.attempt == attempt)
+        };
+        let is_known = |attempt| self.worker_of(attempt).is_some() || has_saved(attempt);
+        let others = self.trusted_runs().iter().copied().filter(|it| *it != attempt && is_known(*it));
+        let attempts = others.chain(is_trusted.then_some(attempt)).collect();
+        self.spec.set_extension(JobExtension::TrustedRuns(attempts));
+    }
+
+    /// Number of equal votes that decide.
+    pub fn quorum(&self) -> usize {
+        self.redundancy() / 2 + 1
+    }
+
+    /// Number of failed runs after which the job fails. A round without a majority counts as one failure per run.
+    pub fn failures_max(&self) -> u32 {
+        self.spec.retry.max_attempts.saturating_mul(u32::from(self.spec.redundancy.max(1)))
+    }
+
+    /// Number of rounds that this many failures amount to, rounded up.
+    pub(crate) fn rounds(&self, failures: u32) -> u32 {
+        failures.div_ceil(u32::from(self.spec.redundancy.max(1)))
+    }
+
+    /// Runs without a vote of an unfinished job, disconnected ones included.
+    pub fn runs_held(&self) -> impl Iterator<Item = &Run> {
+        let going = !self.state.is_final();
+        self.runs.iter().filter(move |run| going && run.vote().is_none())
+    }
+
+    /// Runs whose workers are online.
+    pub fn runs_in_force(&self) -> impl Iterator<Item = &Run> {
+        self.runs_held().filter(|run| !run.is_disconnected())
+    }
+
+    /// The held run with this attempt number.
+    pub fn run(&self, attempt: u32) -> Option<&Run> {
+        self.runs_held().find(|run| run.attempt == attempt)
+    }
+
+    /// The run that this worker holds.
+    pub fn run_of(&self, worker: WorkerId) -> Option<&Run> {
+        self.runs_held().find(|run| run.award.worker == worker)
+    }
+
+    /// Whether another run is to be awarded, now or at `next_attempt_at`. Replacing a disconnected run counts as a
+    /// failure, so one must be left.
+    pub fn needs_run(&self) -> bool {
+        let disconnected = self.runs.iter().filter(|run| run.is_disconnected()).count();
+        let unsaved = self.runs.iter().filter(|run| run.is_disconnected() && !self.has_saved(run.attempt)).count();
+        let lost = u32::try_from(unsaved).unwrap_or(u32::MAX);
+        !self.awaits_chain
+            && !self.spec.awaits_parents()
+            && !self.state.is_final()
+            && self.runs.len() - disconnected < self.runs_max()
+            && self.failures.saturating_add(lost) < self.failures_max()
+            && self.budget_obstacle().is_none()
+            && !self.spec.is_streamed()
+            && self.may_start_again()
+    }
+
+    /// Whether the worker already has a run or a vote of this job.
+    pub fn has_worker(&self, worker: WorkerId) -> bool {
+        self.runs.iter().any(|run| run.award.worker == worker)
+    }
+
+    /// The worker that was awarded an attempt. For an old one it may be forgotten.
+    pub fn worker_of(&self, attempt: u32) -> Option<WorkerId> {
+        let run = self.runs.iter().find(|run| run.attempt == attempt).map(|run| run.award.worker);
+        let mut awards = self.history.iter().rev().filter(|line| line.cause == Cause::Awarded);
+        run.or_else(|| awards.find(|line| line.attempt == attempt)?.worker)
+    }
+
+    /// The attempts that their workers reported as failed, as far as the history has them.
+    pub fn failed_attempts(&self) -> impl Iterator<Item = (u32, WorkerId)> {
+        let failed = self.history.iter().filter(|line| matches!(line.cause, Cause::Retry | Cause::Failed));
+        failed.filter_map(|line| Some((line.attempt, line.worker?)))
+    }
+
+    pub fn has_failed_on(&self, worker: WorkerId) -> bool {
+        self.failed_attempts().any(|(_, failed_on)| failed_on == worker)
+    }
+
+    /// Workers that gave the job up since it was submitted or last reopened.
+    pub(crate) fn given_up_by(&self) -> BTreeSet<WorkerId> {
+        self.left_by(Cause::Failed)
+    }
+
+    /// Workers whose runs since then ended with `cause` and left the job pending.
+    pub(crate) fn left_by(&self, cause: Cause) -> BTreeSet<WorkerId> {
+        let lines = self.history.iter().rev().take_while(|line| line.cause != Cause::Reopened);
+        let left = lines.filter(|line| line.cause == cause && line.state == JobState::Pending);
+        left.filter_map(|line| line.worker).collect()
+    }
+
+    /// All accepted results.
+    fn taken(&self) -> impl Iterator<Item = &Outcome> {
+        self.outcome.iter().chain(self.runs.iter().filter_map(Run::output))
+    }
+
+    /// Whether the result repeats one that was accepted.
+    pub fn has_taken(&self, complete: &Complete) -> bool {
+        let sent = (complete.attempt, complete.worker, complete.output_sha256);
+        self.taken().any(|taken| (taken.attempt, taken.worker, taken.output_sha256) == sent)
+    }
+
+    /// Whether this worker has delivered a result of this attempt.
+    pub fn has_result(&self, attempt: u32, worker: WorkerId) -> bool {
+        self.taken().any(|taken| (taken.attempt, taken.worker) == (attempt, worker))
+    }
+
+    /// When the voting round ends if no further run is awarded. Only for jobs with votes and no run in force.
+    pub(crate) fn vote_stalls_at(&self) -> Option<Timestamp> {
+        if self.spec.redundancy <= 1 || self.state.is_final() || self.runs_in_force().next().is_some() {
+            return None;
+        }
+        let voted = self.runs.iter().filter_map(Run::voted_at).max()?;
+        Some(voted.max(self.next_attempt_at).after_ms(STALLED_MS))
+    }
+
+    /// The run that represents the job: the one with the accepted result, else the newest in force, else the last
+    /// run of a finished job.
+    pub fn leading_run(&self) -> Option<&Run> {
+        let accepted = self.outcome.as_ref().map(|outcome| outcome.attempt);
+        let ended = self.runs.last().filter(|_| self.state.is_final());
+        let newest = || self.runs_in_force().last().or(ended);
+        self.runs.iter().find(|run| Some(run.attempt) == accepted).or_else(newest)
+    }
+
+    /// Whether the result of a run is the job's.
+    pub fn counts(&self, run: &Run) -> bool {
+        match (&self.outcome, run.output()) {
+            (None, _) => false,
+            (Some(accepted), Some(vote)) => vote.output_sha256 == accepted.output_sha256,
+            (Some(accepted), None) => run.attempt == accepted.attempt,
+        }
+    }
+
+    /// The sum of the bids of the job's runs; after completion, only of those whose result counts.
+    pub fn price(&self) -> Option<Price> {
+        let runs = self.runs.iter().filter(|run| self.state != JobState::Completed || self.counts(run));
+        (!self.runs.is_empty()).then(|| runs.map(|run| run.award.price).sum())
+    }
+
+    /// How close a worker is to those that already run the job. `paid_to` returns the payout account of a worker.
+    pub fn nearness(&self, worker: &Worker, paid_to: impl Fn(WorkerId) -> Option<Felt>) -> Nearness {
+        let same = |ours: &str, theirs: &str| !ours.is_empty() && ours == theirs;
+        let (there, payee) = (&worker.location, worker.capabilities.payout_address);
+        let near = |run: &Run| {
+            let voting = run.voting.as_ref().filter(|_| !run.is_disconnected())?;
+            Some(if payee.is_some() && payee == paid_to(run.award.worker) {
+                Nearness::Operator
+            } else if same(&voting.region, &there.region) {
+                Nearness::Region
+            } else if same(&voting.country, &there.country) {
+                Nearness::Country
+            } else {
+                Nearness::Apart
+            })
+        };
+        self.runs.iter().filter_map(near).max().unwrap_or_default()
+    }
+
+    /// The state of an unfinished job, as it follows from its runs.
+    pub(crate) fn state_of_runs(&self) -> JobState {
+        if self.runs_in_force().next().is_none() {
+            return JobState::Pending;
+        }
+        let started = self.runs_in_force().any(|run| run.award.started_at.is_some());
+        if started { JobState::Running } else { JobState::Assigned }
+    }
+
+    /// Every inline output that was voted for, once, with its size in bytes.
+    pub(crate) fn undecided(&self) -> impl Iterator<Item = (Digest, usize)> {
+        let inline = || self.runs.iter().filter_map(Run::output).filter(|outcome| !outcome.kept);
+        inline().enumerate().filter_map(move |(place, outcome)| {
+            let digest = outcome.output_sha256;
+            let first = inline().take(place).all(|other| other.output_sha256 != digest);
+            first.then(|| (digest, usize::try_from(outcome.output_size).unwrap_or(usize::MAX)))
+        })
+    }
+
+    /// The majority of all votes decides, unless trusted workers contradict it or still could.
+    pub(crate) fn tally(&self) -> Tally {
+        let by_number = self.tally_by_number();
+        let trusted = || self.runs.iter().filter(|run| self.was_trusted(run.attempt) && !run.is_disconnected());
+        let votes = || trusted().filter_map(Run::vote);
+        let support = |tally: &Tally| votes().filter(|vote| vote.supports(tally)).count();
+        if by_number == Tally::Open || trusted().next().is_none() || support(&by_number) * 2 > trusted().count() {
+            return by_number;
+        }
+        if votes().count() < trusted().count() {
+            return Tally::Open;
+        }
+        let majority = votes().map(Vote::alone).find(|tally| support(tally) * 2 > votes().count());
+        // Strangers only break a tie between trusted workers.
+        majority.unwrap_or(if support(&by_number) > 0 { by_number } else { Tally::Hung })
+    }
+
+    fn tally_by_number(&self) -> Tally {
+        let mut outputs: BTreeMap<Digest, usize> = BTreeMap::new();
+        let (mut failures, mut failed) = (0, None);
+        for vote in self.runs.iter().filter_map(Run::vote) {
+            match vote {
+                Vote::Output(outcome) => *outputs.entry(outcome.output_sha256).or_default() += 1,
+                Vote::Failure(error) => {
+                    failures += 1;
+                    failed.get_or_insert(error);
+                }
+            }
+        }
+        let cast = outputs.values().sum::<usize>() + failures;
+        let most = outputs.iter().max_by_key(|(_, votes)| **votes);
+        let lead = most.map_or(0, |(_, votes)| *votes).max(failures);
+        match (most, failed) {
+            (Some((digest, votes)), _) if *votes >= self.quorum() => Tally::Agreed(*digest),
+            (_, Some(error)) if failures >= self.quorum() => Tally::Fails(error.clone()),
+            _ if lead + self.runs_max().saturating_sub(cast) >= self.quorum() => Tally::Open,
+            _ => Tally::Hung,
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! The bill of a job: which workers it pays, and how much.
+//!
+//! [`crate::jobs::attempt_end`] decides which time is recorded. This module turns that record into amounts. Receipts,
+//! settlement, accounts, the history and Kafka all read the same lines.
+//!
+//! Invariants
+//!
+//! * No line exceeds the bid of its run.
+//! * Only a job that has ended has a bill. The bill never changes, and its job never runs again.
+
+use std::collections::BTreeMap;
+
+use crate::jobs::checkpoints::PaidRun;
+use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::run::Run;
+use crate::money::metering::charge;
+use crate::{Job, JobState, Price, WorkerId};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Basis {
+    /// The job has completed. Each run whose result counts is paid its bid.
+    WholeBid,
+    /// The job is [metered](crate::money::metering), and its only run is paid for this time.
+    TimeUsed(u64),
+    /// The job has [checkpoints](crate::jobs::checkpoints). Each run is paid for the time that it has saved, and the last
+    /// one as in a metered job.
+    SavedTime,
+    /// The client or the timeout has ended a [stream](crate::jobs::models) that is not metered. It pays for this time, which
+    /// is the whole timeout unless the bid has an hourly part or the cluster has cut the stream. With prices for
+    /// tokens, it pays for those that were delivered instead.
+    ClosedStream(u64),
+    /// As [`Self::WholeBid`], but a bid's [hourly part](crate::money::hourly) is paid only for the time of its result.
+    HourlyParts,
+    /// As [`Self::WholeBid`], but a run with prices for [tokens](crate::money::model_tokens) is paid for those that it has used.
+    Tokens,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Line<'a> {
+    pub run: &'a Run,
+    /// `None` if the amount does not depend on time.
+    pub used_ms: Option<u64>,
+    /// The part of the bid that depends on time, if that is recorded. The rest is owed in full.
+    pub hourly_part: Option<Price>,
+    /// It may be 0.
+    pub amount: Price,
+}
+
+#[derive(Clone, Debug)]
+pub struct Bill<'a> {
+    pub basis: Basis,
+    /// In the order of the attempts.
+    pub lines: Vec<Line<'a>>,
+    /// The run with the job's result, else the last one that is paid.
+    pub main_run: Option<&'a Run>,
+}
+
+impl Job {
+    /// `None` if the job has not ended, or has ended without a payment.
+    pub fn bill(&self) -> Option<Bill<'_>> {
+        let basis = self.basis()?;
+        let lines: Vec<Line<'_>> = match basis {
+            Basis::WholeBid | Basis::HourlyParts | Basis::Tokens => {
+                self.runs.iter().filter(|run| self.counts(run)).map(|run| self.result_line(run)).collect()
+            }
+            Basis::TimeUsed(ms) => self.runs.iter().map(|run| self.line(run, None, ms)).collect(),
+            Basis::ClosedStream(ms) => {
+                self.runs.iter().map(|run| self.line(run, self.hourly_part(run).map(|it| it.amount), ms)).collect()
+            }
+            Basis::SavedTime => self.saved_lines().collect(),
+        };
+        let accepted = self.outcome.as_ref().map(|outcome| outcome.attempt);
+        let main = lines.iter().find(|line| Some(line.run.attempt) == accepted).or(lines.last());
+        Some(Bill { basis, main_run: main.map(|line| line.run), lines })
+    }
+
+    /// A job with checkpoints that has failed and owes nothing has none, so that it can be retried.
+    fn basis(&self) -> Option<Basis> {
+        let is_completed = self.state == JobState::Completed;
+        match find_extension!(self.spec, UsedMs) {
+            _ if !self.state.is_final() => None,
+            _ if !self.paid_runs().is_empty() => {
+                (is_completed || self.saved_lines().any(|line| line.amount.0 > 0)).then_some(Basis::SavedTime)
+            }
+            _ if self.runs.iter().any(|run| self.counts(run) && self.hourly_part(run).is_some()) => {
+                Some(Basis::HourlyParts)
+            }
+            Some(&ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
+            Some(&ms) => Some(Basis::ClosedStream(ms)),
+            None if !is_completed => None,
+            None if self.runs.iter().any(|run| self.counts(run) && self.token_prices(run.attempt).is_some()) => {
+                Some(Basis::Tokens)
+            }
+            None => Some(Basis::WholeBid),
+        }
+    }
+
+    /// Without an hourly part, the whole bid is charged by time.
+    fn line<'a>(&self, run: &'a Run, hourly_part: Option<Price>, used_ms: u64) -> Line<'a> {
+        let by_time = hourly_part.unwrap_or(run.award.price);
+        let fixed = run.award.price.0.saturating_sub(by_time.0);
+        let for_time = Price(fixed + charge(by_time, used_ms, self.spec.timeout_secs).0);
+        let amount = self.amount_for_tokens(run).unwrap_or(for_time);
+        Line { run, used_ms: Some(used_ms), hourly_part, amount }
+    }
+
+    fn result_line<'a>(&self, run: &'a Run) -> Line<'a> {
+        let amount = self.amount_for_tokens(run).unwrap_or(run.award.price);
+        let whole = Line { run, used_ms: None, hourly_part: None, amount };
+        self.hourly_part(run).map_or(whole, |part| self.line(run, Some(part.amount), part.used_ms))
+    }
+
+    /// The amount for a held result, if its lot passes.
+    pub(crate) fn held_amount(&self) -> Option<Price> {
+        let (run, result) = self.runs.first().zip(self.held_result())?;
+        let is_all_by_time = self.spec.is_metered() && self.hourly_part(run).is_none();
+        Some(if is_all_by_time { self.line(run, None, result.duration_ms) } else { self.result_line(run) }.amount)
+    }
+
+    /// What a job with checkpoints owes for the attempts that have ended.
+    pub fn owed_for_ended_attempts(&self) -> Price {
+        self.saved_lines().filter(|line| self.run(line.run.attempt).is_none()).map(|line| line.amount).sum()
+    }
+
+    /// The lines of a job with checkpoints so far. Only the job's own copy of a run has the evidence of its award.
+    pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
+        let mut left = self.spec.max_price.unwrap_or(Price(u128::MAX));
+        self.paid_runs().iter().map(move |PaidRun { run, used_ms }| {
+            let run = self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run);
+            let has_result = self.outcome.as_ref().is_some_and(|outcome| outcome.attempt == run.attempt);
+            let mut line = self.line(run, self.hourly_part(run).filter(|_| has_result).map(|it| it.amount), *used_ms);
+            if line.hourly_part.is_some() {
+                line.amount = line.amount.min(left);
+            }
+            left = left.minus(line.amount);
+            line
+        })
+    }
+
+    /// Records the time that the job's run is paid for. That of a job with checkpoints only grows.
+    pub(crate) fn record_paid_time(&mut self, used_ms: u64) {
+        let Some(mut run) = self.runs.first().filter(|_| self.spec.saves()).cloned() else {
+            return self.spec.set_extension(JobExtension::UsedMs(used_ms));
+        };
+        (run.award.evidence, run.voting) = (None, None);
+        self.spec.change_saving(|saving| {
+            let before = saving.paid.pop_if(|paid| paid.run.attempt == run.attempt).map_or(0, |paid| paid.used_ms);
+            saving.paid.push(PaidRun { run, used_ms: used_ms.max(before) });
+        });
+    }
+
+    /// The line of an attempt. That of a job with checkpoints is known before the job ends.
+    pub fn paid_line(&self, attempt: u32) -> Option<Line<'_>> {
+        let billed = self.bill().into_iter().flat_map(|bill| bill.lines);
+        billed.chain(self.saved_lines()).find(|line| line.run.attempt == attempt)
+    }
+
+    /// Whether the job has a bill, and so a receipt.
+    pub fn is_billed(&self) -> bool {
+        self.basis().is_some()
+    }
+
+    /// Whether the job has ended without a bill, so that its escrow goes back.
+    pub fn is_refundable(&self) -> bool {
+        self.state.is_final() && !self.is_billed()
+    }
+
+    /// The total of the bill, or 0 without one. `None` until the job has ended.
+    pub fn total_owed(&self) -> Option<Price> {
+        self.state.is_final().then(|| self.bill().map(|bill| bill.total()).unwrap_or_default())
+    }
+
+    /// As [`Self::total_owed`], for one run.
+    pub fn owed(&self, run: &Run) -> Option<Price> {
+        let lines = self.bill().into_iter().flat_map(|bill| bill.lines);
+        let own = lines.filter(|line| line.run.attempt == run.attempt);
+        self.state.is_final().then(|| own.map(|line| line.amount).sum())
+    }
+}
+
+impl Bill<'_> {
+    pub fn total(&self) -> Price {
+        self.lines.iter().map(|line| line.amount).sum()
+    }
+
+    /// The time that is paid for; of parallel runs, the longest. `None` if no amount depends on time.
+    pub fn used_ms(&self) -> Option<u64> {
+        let times = self.lines.iter().filter_map(|line| line.used_ms);
+        if self.basis == Basis::SavedTime { times.reduce(u64::saturating_add) } else { times.max() }
+    }
+
+    /// Each worker once, with its amount.
+    pub fn shares(&self) -> Vec<(WorkerId, Price)> {
+        match self.basis {
+            Basis::SavedTime => by_worker(self.lines.iter().copied()).into_iter().collect(),
+            Basis::WholeBid | Basis::TimeUsed(_) | Basis::ClosedStream(_) | Basis::HourlyParts | Basis::Tokens => {
+                self.lines.iter().map(|line| (line.run.award.worker, line.amount)).collect()
+            }
+        }
+    }
+}
+
+pub(crate) fn by_worker<'a>(lines: impl Iterator<Item = Line<'a>>) -> BTreeMap<WorkerId, Price> {
+    let mut shares = BTreeMap::<WorkerId, Price>::new();
+    for line in lines {
+        let share = shares.entry(line.run.award.worker).or_default();
+        share.0 = share.0.saturating_add(line.amount.0);
+    }
+    shares
+}

@@ -1,0 +1,100 @@
+//! What the state says about balances.
+
+use super::{Balance, Funding, PrepaidToken, SHORTAGE_MS, Shortage, Totals};
+use crate::access::{ClientId, Grant, Right, TokenId};
+use crate::workers::matching::{Class, class};
+use crate::{Job, Price, State, Timestamp};
+
+impl State {
+    pub fn balance(&self, client: ClientId) -> Balance {
+        let totals = self.ledger.totals.get(&client).copied().unwrap_or_default();
+        let for_runs = self.index.prepaid.get(&client).copied().unwrap_or_default();
+        let reserved: Price = [for_runs, totals.for_checks].into_iter().sum();
+        let used = totals.spent.plus(reserved);
+        let unused = totals.held().minus(used);
+        let withdrawing = unused.min(totals.under_notice);
+        let Totals { credited, spent, withdrawn, .. } = totals;
+        let (available, missing) = (unused.minus(withdrawing), used.minus(totals.held()));
+        Balance { credited, available, reserved, spent, withdrawing, withdrawn, missing }
+    }
+
+    /// What further awards can reserve: nothing during a [standstill](crate::money::vault::Standstill).
+    pub fn spendable(&self, client: ClientId) -> Price {
+        if self.vault().standstill(self.now).is_some() {
+            return Price(0);
+        }
+        self.balance(client).available.minus(self.excess(client))
+    }
+
+    /// The part of the client's reservations that is taken back when its jobs release it.
+    pub fn excess(&self, client: ClientId) -> Price {
+        self.ledger.excesses.get(&client).copied().unwrap_or_default()
+    }
+
+    /// As [`Self::spendable`], if the client's running jobs cost nothing.
+    pub fn unspent(&self, client: ClientId) -> Price {
+        self.spendable(client).plus(self.balance(client).reserved)
+    }
+
+    /// The balances of the clients that have had credit or a deposit, as long as their names are known.
+    pub fn balances(&self) -> impl Iterator<Item = (&str, Balance)> {
+        self.ledger
+            .totals
+            .iter()
+            .filter_map(|(client, _)| Some((self.access.client_name(*client)?, self.balance(*client))))
+    }
+
+    /// The terms of a token that was created as prepaid, or whose client is bound to its balance.
+    pub fn prepaid_token(&self, token: TokenId) -> Option<PrepaidToken> {
+        let own = self.ledger.tokens.get(&token).copied();
+        let Some(of_client) = self.binding_of(token) else { return own };
+        Some(PrepaidToken { max_price: own.and_then(|own| own.max_price).or(of_client.max_price) })
+    }
+
+    pub fn binding(&self, client: ClientId) -> Option<PrepaidToken> {
+        self.ledger.bound.get(&client).copied()
+    }
+
+    pub(crate) fn binding_of(&self, token: TokenId) -> Option<PrepaidToken> {
+        self.ledger.bound.first()?;
+        self.binding(ClientId::of(&self.access.token(token)?.client))
+    }
+
+    /// Whether the client has a balance, and a token or an open invitation whose jobs are not paid from it.
+    pub fn can_ignore_balance(&self, client: &str) -> bool {
+        let id = ClientId::of(client);
+        if !self.ledger.totals.contains(&id) || self.binding(id).is_some() {
+            return false;
+        }
+        let mut valid = self.access.tokens_of(client).filter(|token| token.ended_at(self.now).is_none());
+        let mut open = self.access.tickets().filter(|ticket| ticket.refusal(self.now).is_none());
+        valid.any(|token| token.rights.has(Right::Submit) && !self.ledger.tokens.contains(&token.id))
+            || open.any(|ticket| *ticket.name == *client && ticket.grant == Grant::Token)
+    }
+
+    /// Set if the job's balance does not cover what the last award of a like job needed.
+    pub fn shortage(&self, job: &Job) -> Option<(Shortage, Balance)> {
+        self.ledger.shortages.first()?;
+        let client = job.spec.reserves_from().filter(|_| job.needs_run() && !job.has_reserved_next_run())?;
+        let shortage = *self.ledger.shortages.get(&class(&job.spec))?;
+        (shortage.needed > self.spendable(client)).then(|| (shortage, self.balance(client)))
+    }
+
+    /// `class` is that of the job.
+    pub fn funding(&self, class: Class, job: &Job, now: Timestamp) -> Funding {
+        let Some(client) = job.spec.reserves_from().filter(|_| !job.has_reserved_next_run()) else {
+            return Funding::Enough;
+        };
+        let spendable = self.spendable(client);
+        match self.ledger.shortages.get(&class).filter(|shortage| shortage.needed > spendable) {
+            Some(shortage) if now.since(shortage.at) < SHORTAGE_MS => Funding::Lacking,
+            None if spendable.0 > 0 => Funding::Enough,
+            shortage => Funding::Doubtful { noted_at: shortage.map(|it| it.at) },
+        }
+    }
+
+    /// Whether the job need not be offered to workers at `now`, because it cannot be paid.
+    pub fn awaits_money(&self, job: &Job, now: Timestamp) -> bool {
+        self.shortage(job).is_some_and(|(shortage, _)| now.since(shortage.at) < SHORTAGE_MS)
+    }
+}

@@ -1,0 +1,4 @@
+//! Fixtures and invariants for the tests of all crates.
+
+pub mod fixtures;
+pub mod invariants;

@@ -1,0 +1,7 @@
+//! What a worker has declared, how it has behaved, and whether it meets the requirements of a job.
+
+pub mod matching;
+pub mod reputation;
+pub mod worker;
+pub mod worker_health;
+pub(crate) mod worker_view;
