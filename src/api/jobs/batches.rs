@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use ciro_consensus as consensus;
-use ciro_domain::basics::feature_level::PEOPLE;
+use ciro_domain::basics::feature_level::LEVEL_7;
 use ciro_domain::jobs::batches::{self, BatchCommand, BatchKey, Entry, FORMER_MAX, List};
 use ciro_domain::jobs::job::Source;
 use ciro_domain::{Command, JobId, State};
@@ -117,8 +117,8 @@ struct Revision {
 async fn key_of(api: &Api, request: &Request) -> Result<BatchKey, Problem> {
     let key = request.text("tag").and_then(|tag| BatchKey::of(request.caller.source, tag));
     let key = key.ok_or_else(|| invalid("tag", "tag is missing".to_owned()))?;
-    if api.client().reach_level(PEOPLE, api.limits().read_deadline).await? < PEOPLE {
-        let detail = format!("lists of batches need feature level {PEOPLE}");
+    if api.client().reach_level(LEVEL_7, api.limits().read_deadline).await? < LEVEL_7 {
+        let detail = format!("lists of batches need feature level {LEVEL_7}");
         return Err(Problem::new(Code::NotAvailable, detail).hint(RAISE_LEVEL));
     }
     Ok(key)

@@ -2,7 +2,7 @@
 //! jobs, and later ones set [the members](super::batches).
 
 use ciro_domain::access::Right;
-use ciro_domain::basics::feature_level::OFFERS;
+use ciro_domain::basics::feature_level::LEVEL_6;
 use ciro_domain::files::URI;
 use ciro_domain::{Command, Job, JobId, JobSpec, JobState};
 use ciro_submission::{Submission, ValidSubmission};
@@ -104,8 +104,8 @@ async fn replace(api: Api, request: Request) -> Result<Response, Problem> {
     let ids: Option<Vec<JobId>> = ids.iter().map(|id| id.parse().ok()).collect();
     let invalid = || Problem::new(Code::InvalidField, format!("ids must be at most {JOBS_MAX} UUIDs")).field("ids");
     let ids = ids.filter(|ids| ids.len() <= JOBS_MAX).ok_or_else(invalid)?;
-    if api.client().reach_level(OFFERS, api.limits().read_deadline).await? < OFFERS {
-        return Err(Problem::new(Code::NotAvailable, format!("replacing jobs needs feature level {OFFERS}")));
+    if api.client().reach_level(LEVEL_6, api.limits().read_deadline).await? < LEVEL_6 {
+        return Err(Problem::new(Code::NotAvailable, format!("replacing jobs needs feature level {LEVEL_6}")));
     }
     let mut has_foreign = false;
     for id in &ids {

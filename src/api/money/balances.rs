@@ -2,7 +2,7 @@
 
 use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, ClientId};
-use ciro_domain::basics::feature_level::{PEOPLE, Rule};
+use ciro_domain::basics::feature_level::{LEVEL_7, Rule};
 use ciro_domain::jobs::job::Source;
 use ciro_domain::money::books::{BalanceChange, BooksCommand};
 use ciro_domain::money::ledger::Balance;
@@ -199,7 +199,7 @@ impl BalanceBody {
 pub(super) fn warning_of_tokens(state: &State, client: &str) -> Option<String> {
     let is_plain = client.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
     let name = if is_plain { client } else { "CLIENT" };
-    let level = if state.level() < PEOPLE { ", which needs feature level 7" } else { "" };
+    let level = if state.level() < LEVEL_7 { ", which needs feature level 7" } else { "" };
     state.can_ignore_balance(client).then(|| {
         format!(
             "the client has a token or an invitation whose jobs its balance does not limit, and for which owners earn \

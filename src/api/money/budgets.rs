@@ -1,7 +1,7 @@
 //! `/balances/bind` and `/balances/unbind`: whether a client's balance pays for the jobs of all its tokens.
 
 use ciro_domain::access::AccessCommand;
-use ciro_domain::basics::feature_level::{PEOPLE, Rule, needs};
+use ciro_domain::basics::feature_level::{LEVEL_7, Rule, needs};
 use ciro_domain::money::books::{BalanceChange, BooksCommand};
 use ciro_domain::money::ledger::{Binding, PrepaidToken};
 use ciro_domain::{Command, Digest, Price, State};
@@ -62,8 +62,8 @@ pub struct Budget {
 impl Budget {
     /// Checks all that can be checked before anything is written. A client that is bound keeps its `max_price` by default.
     pub async fn new(api: &Api, client: &str, max_price: Option<&str>, credit: Option<&str>) -> Result<Self, Problem> {
-        if api.client().reach_level(PEOPLE, api.limits().read_deadline).await? < PEOPLE {
-            return Err(Problem::new(Code::NotAvailable, needs(PEOPLE)));
+        if api.client().reach_level(LEVEL_7, api.limits().read_deadline).await? < LEVEL_7 {
+            return Err(Problem::new(Code::NotAvailable, needs(LEVEL_7)));
         }
         let known = api.client().read(|state| state.binding(ciro_domain::access::ClientId::of(client))?.max_price);
         let given = max_price.map(|text| ciro_submission::price("max_price", text)).transpose()?;

@@ -4,7 +4,7 @@
 //!
 //! * A ticket gives one worker its admission, or one client its token. Only that holder may show it again.
 //! * A ticket is kept as long as what it gave, so that one command can take everything back.
-//! * Tickets belong to feature level [`OFFERS`](crate::basics::feature_level::OFFERS).
+//! * Tickets belong to feature level [`LEVEL_6`](crate::basics::feature_level::LEVEL_6).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Applier;
-use crate::basics::feature_level::{MARKET, PEOPLE};
+use crate::basics::feature_level::{LEVEL_7, MARKET};
 use crate::basics::ids::JobId;
 use crate::command::{Applied, Rejection, Reply, Submit};
 use crate::files::{FileKey, Kind, Owner};
@@ -116,7 +116,7 @@ impl Applier<'_> {
         }
         let has_failed = |parent: &JobId| self.job(*parent).is_ok_and(|parent| parent.state != JobState::Completed);
         let failed: Box<[JobId]> = child.spec.parents().iter().copied().filter(has_failed).collect();
-        let failed = (self.state.level >= PEOPLE && !failed.is_empty()).then_some(JobExtension::FailedParents(failed));
+        let failed = (self.state.level >= LEVEL_7 && !failed.is_empty()).then_some(JobExtension::FailedParents(failed));
         let now = self.state.now;
         self.change(id, |job| {
             job.spec.release(outputs);

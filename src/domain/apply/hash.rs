@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::{Position, Touched};
 use crate::basics::encoding::encode;
-use crate::basics::feature_level::{ACCESS, BILLS, MARKET, PEOPLE, RUNS, Rule};
+use crate::basics::feature_level::{ACCESS, BILLS, LEVEL_7, MARKET, RUNS, Rule};
 use crate::command::Reply;
 use crate::money::books::Month;
 use crate::{Digest, State, Timestamp};
@@ -75,7 +75,7 @@ impl State {
         if self.follows(Rule::Books) {
             self.absorb_books(touched, &mut hash, &mut buffer);
         }
-        if self.level >= PEOPLE {
+        if self.level >= LEVEL_7 {
             self.absorb_people(touched, &mut hash, &mut buffer);
         }
         for cursor in self.journal.cursors() {

@@ -38,11 +38,11 @@ pub const BILLS: u32 = 5;
 /// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](crate::money::books), the renewal of tokens,
 /// [invitations](crate::access::Invitation) for people, requirements of [CUDA](crate::jobs::cuda),
 /// [replaced](crate::jobs::replaced) jobs, and [kept processes](crate::jobs::keep_warm).
-pub const OFFERS: u32 = 6;
+pub const LEVEL_6: u32 = 6;
 
 /// Adds clients that are [bound](crate::money::ledger::Binding) to their balances, [corrections](crate::money::books::repairs) of earnings,
 /// the lists of [batches](crate::jobs::batches), maps of [calls](crate::jobs::calls), and the rules from [`Rule::SetTakesBack`] on.
-pub const PEOPLE: u32 = 7;
+pub const LEVEL_7: u32 = 7;
 
 /// Adds the jobs of [`ciro run`](crate::jobs::project_run), jobs that are not resumable, [SSH](crate::jobs::ssh) into jobs,
 /// the limits of [shares](crate::market::shares), preemptible jobs, and the rules from [`Rule::AnyVariable`] on.
@@ -120,11 +120,11 @@ impl Rule {
             Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
             Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
             Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
-            Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => OFFERS,
-            Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait | Self::KnownClients => OFFERS,
-            Self::LargerContext => OFFERS,
-            Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => PEOPLE,
-            Self::RemovedStayOut => PEOPLE,
+            Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => LEVEL_6,
+            Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait | Self::KnownClients => LEVEL_6,
+            Self::LargerContext => LEVEL_6,
+            Self::SetTakesBack | Self::LostTimes | Self::RefusalsInCurrency | Self::PayoutsLandFirst => LEVEL_7,
+            Self::RemovedStayOut => LEVEL_7,
             Self::OutageIsNotLate => RUNS,
             Self::RefusalsWithoutZeros | Self::BindingKeepsPrice => RUNS,
             Self::AnyVariable | Self::SmallCheckpointParts => RUNS,

@@ -4,7 +4,7 @@
 
 use super::Command;
 use crate::access::AccessCommand;
-use crate::basics::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE, RUNS, Rule};
+use crate::basics::feature_level::{ACCESS, BILLS, EXTENSIONS, FIRST, LEVEL_6, LEVEL_7, MARKET, RUNS, Rule};
 use crate::files::FileCommand;
 use crate::jobs::checkpoints::{Content, SaveCommand};
 use crate::jobs::dependencies::ChildCommand;
@@ -75,8 +75,8 @@ impl Command {
             | Self::RaiseLevel { .. }
             | Self::SetRules(_)
             | Self::MarkPartitionStuck { .. } => (FIRST, Part::Records),
-            Self::Vault(VaultCommand::WriteOff(_)) | Self::Replace { .. } => (OFFERS, Part::Records),
-            Self::Batch(_) | Self::NoteCalls { .. } => (PEOPLE, Part::Records),
+            Self::Vault(VaultCommand::WriteOff(_)) | Self::Replace { .. } => (LEVEL_6, Part::Records),
+            Self::Batch(_) | Self::NoteCalls { .. } => (LEVEL_7, Part::Records),
             Self::Enter { .. } => (RUNS, Part::Access),
             Self::Vault(_) | Self::Model(_) => (BILLS, Part::Records),
             Self::Chain(command) => (chain_level(command), Part::Settlement),
@@ -218,8 +218,8 @@ fn access_level(command: &AccessCommand) -> u32 {
         TrustWorker(_) | DistrustWorker(_) | BlockWorker(_) | PardonWorker(_) => MARKET,
         InviteTrusted { .. } | CreateOnlyTrusted(_) => MARKET,
         CreatePrepaid { .. } | Credit { .. } => BILLS,
-        Books(_) | Renew { .. } | Ticket(_) => OFFERS,
-        Bind(_) | Repair(_) => PEOPLE,
+        Books(_) | Renew { .. } | Ticket(_) => LEVEL_6,
+        Bind(_) | Repair(_) => LEVEL_7,
         Share(_) => RUNS,
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! * A list changes no job, and no other tag's batch.
 //! * A list outlives its members, so that a reader can tell that one is gone.
-//! * Lists belong to feature level [`PEOPLE`](crate::basics::feature_level::PEOPLE).
+//! * Lists belong to feature level [`LEVEL_7`](crate::basics::feature_level::LEVEL_7).
 
 mod outdated;
 mod same_output;

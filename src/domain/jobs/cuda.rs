@@ -1,6 +1,6 @@
 //! The CUDA version of a worker's driver and the compute capability of its GPUs, and what a job requires of both.
 //!
-//! Everything here needs feature level [`OFFERS`](crate::basics::feature_level::OFFERS).
+//! Everything here needs feature level [`LEVEL_6`](crate::basics::feature_level::LEVEL_6).
 
 use std::fmt;
 use std::str::FromStr;

@@ -17,7 +17,7 @@ use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
 use super::resources::Resources;
 use crate::access::ClientId;
-use crate::basics::feature_level::{BILLS, EXTENSIONS, FIRST, MARKET, OFFERS, PEOPLE, RUNS};
+use crate::basics::feature_level::{BILLS, EXTENSIONS, FIRST, LEVEL_6, LEVEL_7, MARKET, RUNS};
 use crate::basics::felt::Felt;
 use crate::basics::ids::{JobId, WorkerId};
 use crate::files::{AcceptedInputs, Attachment, FileRef};
@@ -233,17 +233,17 @@ impl JobExtension {
             Self::SharedUris(_) => ("shared", BILLS, Client),
             Self::SaveGraceSecs(_) => ("save_grace_secs", BILLS, Client),
             Self::SplitCheckpoint | Self::SaveNotes(_) => ("save_every_secs", BILLS, Apply),
-            Self::OwnersPrice => ("metered", OFFERS, Apply),
-            Self::FromCredit => ("prepaid", OFFERS, Apply),
-            Self::Cuda(_) => ("resources", OFFERS, Client),
-            Self::ContextAbove(_) => ("model", OFFERS, Apply),
-            Self::KeepWarmSecs(_) => ("keep_warm_secs", OFFERS, Client),
-            Self::KnownClient => ("client", OFFERS, Apply),
-            Self::Stages(_) => ("stages", PEOPLE, Client),
-            Self::Map(_) => ("map", PEOPLE, Client),
-            Self::CallsNotes(_) => ("map", PEOPLE, Apply),
-            Self::FailedParents(_) => ("after", PEOPLE, Apply),
-            Self::MapSize(_) => ("map_size", PEOPLE, Client),
+            Self::OwnersPrice => ("metered", LEVEL_6, Apply),
+            Self::FromCredit => ("prepaid", LEVEL_6, Apply),
+            Self::Cuda(_) => ("resources", LEVEL_6, Client),
+            Self::ContextAbove(_) => ("model", LEVEL_6, Apply),
+            Self::KeepWarmSecs(_) => ("keep_warm_secs", LEVEL_6, Client),
+            Self::KnownClient => ("client", LEVEL_6, Apply),
+            Self::Stages(_) => ("stages", LEVEL_7, Client),
+            Self::Map(_) => ("map", LEVEL_7, Client),
+            Self::CallsNotes(_) => ("map", LEVEL_7, Apply),
+            Self::FailedParents(_) => ("after", LEVEL_7, Apply),
+            Self::MapSize(_) => ("map_size", LEVEL_7, Client),
             Self::Run(_) => ("run", RUNS, Client),
             Self::NotResumable => ("resumable", RUNS, Client),
             Self::Unsaved(_) => ("run", RUNS, Apply),
@@ -336,7 +336,7 @@ impl Extension for WorkerExtension {
             Self::Features(_) | Self::AcceptedInputs(_) | Self::WaitingSlots(_) => EXTENSIONS,
             Self::Name(_) | Self::HourlyPrices(_) | Self::Models(_) => MARKET,
             Self::ModelDetails(_) => BILLS,
-            Self::RunsClientCode(_) | Self::CudaVersion(_) => OFFERS,
+            Self::RunsClientCode(_) | Self::CudaVersion(_) => LEVEL_6,
         }
     }
 }

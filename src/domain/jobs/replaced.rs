@@ -6,7 +6,7 @@
 //! Invariants
 //!
 //! * A mark is forgotten only when the nodes no longer have a job that had ended by its time.
-//! * Marks belong to feature level [`OFFERS`](crate::basics::feature_level::OFFERS).
+//! * Marks belong to feature level [`LEVEL_6`](crate::basics::feature_level::LEVEL_6).
 
 use crate::basics::cow_map::Map;
 use crate::{JobId, State, Timestamp};

@@ -43,7 +43,7 @@ use super::index::Index;
 use super::{LIMITS, Limits, State};
 use crate::access::Access;
 use crate::basics::cow_map::Map;
-use crate::basics::feature_level::{ACCESS, BILLS, EXTENSIONS, MARKET, OFFERS, PEOPLE, RUNS};
+use crate::basics::feature_level::{ACCESS, BILLS, EXTENSIONS, LEVEL_6, LEVEL_7, MARKET, RUNS};
 use crate::basics::felt::Felt;
 use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::basics::time::Timestamp;
@@ -83,10 +83,10 @@ const MARKET_VERSION: u32 = 14;
 /// The format since [`BILLS`]: more extensions, and balances.
 const BILLS_VERSION: u32 = 15;
 
-/// The format since [`OFFERS`]: more extensions, the books, tickets and replaced jobs.
+/// The format since [`LEVEL_6`]: more extensions, the books, tickets and replaced jobs.
 const OFFERS_VERSION: u32 = 16;
 
-/// The format since [`PEOPLE`]: bound clients, repairs, and lists of batches.
+/// The format since [`LEVEL_7`]: bound clients, repairs, and lists of batches.
 const PEOPLE_VERSION: u32 = 17;
 
 /// The format since [`RUNS`], and the newest that this build reads: more extensions, and the limits of shares.
@@ -203,8 +203,8 @@ impl State {
     pub fn format(&self) -> u32 {
         match self.level {
             RUNS.. => FORMAT,
-            PEOPLE => PEOPLE_VERSION,
-            OFFERS => OFFERS_VERSION,
+            LEVEL_7 => PEOPLE_VERSION,
+            LEVEL_6 => OFFERS_VERSION,
             BILLS => BILLS_VERSION,
             MARKET => MARKET_VERSION,
             EXTENSIONS => FILES_VERSION,

@@ -5,7 +5,7 @@
 use super::fixture::{bytes, check, complete, fail, job, reread, resident_bytes, spec, submit, worker};
 use crate::access::ClientId;
 use crate::apply::Position;
-use crate::basics::feature_level::{OFFERS, PEOPLE};
+use crate::basics::feature_level::{LEVEL_6, LEVEL_7};
 use crate::command::Reply;
 use crate::jobs::batches::{BatchCommand, BatchKey, Entry, LIST_BYTES, Outdated, Outdating, Stage, digest_of};
 use crate::jobs::calls::{CallsNote, MapSize};
@@ -115,7 +115,7 @@ pub(super) fn add_samples(state: &mut State) {
 
 #[test]
 fn an_update_chooses_the_members_of_one_tag_and_can_take_a_job_back() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     (1..=3).for_each(|number| drop(apply(state, tagged(number, &["a", "b"], vec![]))));
     update(state, "a", &[1, 3]);
     apply(state, tagged(4, &["a"], vec![])).unwrap();
@@ -125,12 +125,12 @@ fn an_update_chooses_the_members_of_one_tag_and_can_take_a_job_back() {
     assert_eq!(members(state, "a"), [1, 3, 4], "another client has its own batch");
     update(state, "a", &[2]);
     assert_eq!(members(state, "a"), [2]);
-    assert!(store(&mut at_level(OFFERS), &key("a"), &[], &[]).is_err());
+    assert!(store(&mut at_level(LEVEL_6), &key("a"), &[], &[]).is_err());
 }
 
 #[test]
 fn of_a_list_and_a_mark_of_version_0_5_the_later_one_decides() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     (1..=2).for_each(|number| drop(apply(state, tagged(number, &["a", "b"], vec![]))));
     apply(state, Command::Replace { job: job(1) }).unwrap();
     assert_eq!(members(state, "a"), [2]);
@@ -142,7 +142,7 @@ fn of_a_list_and_a_mark_of_version_0_5_the_later_one_decides() {
 
 #[test]
 fn the_parts_of_two_updates_are_never_mixed() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     let [ours, theirs] = [30_000, 30_001].map(|count| BatchCommand::parts(&key("a"), &[], &many(count, 20), &[]));
     let list = |state: &State| reread(state).batches().list(Source::Api, "a").cloned().unwrap();
     assert_eq!((ours.len(), theirs.len()), (2, 2));
@@ -158,7 +158,7 @@ fn the_parts_of_two_updates_are_never_mixed() {
 
 #[test]
 fn an_update_that_cannot_fit_is_refused_before_its_jobs_run() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     apply(state, tagged(1, &["a"], vec![])).unwrap();
     apply(state, Command::Cancel { job: job(1), reason: String::new() }).unwrap();
     let full = |whose: &str| Err(Rejection::ListsFull(whose.to_owned()));
@@ -177,7 +177,7 @@ fn an_update_that_cannot_fit_is_refused_before_its_jobs_run() {
 
 #[test]
 fn a_list_outlives_its_jobs_by_thirty_days() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     apply(state, tagged(9, &["waits"], vec![])).unwrap();
     update(state, "waits", &[9]);
     update(state, "a", &[1]);
@@ -192,7 +192,7 @@ fn a_list_outlives_its_jobs_by_thirty_days() {
 
 #[test]
 fn a_later_stage_is_outdated_while_the_members_of_an_earlier_one_differ() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     (1..=2).for_each(|number| drop(apply(state, tagged(number, &["first"], vec![]))));
     let stages = JobExtension::Stages([stage(state, "first", &[1, 2])].into());
     apply(state, tagged(3, &["sum"], vec![stages])).unwrap();
@@ -212,7 +212,7 @@ fn the_descendants_of_a_job_that_was_named_by_its_id_are_outdated_when_that_leav
     let outputs = OutputsOf { name: "parts".to_owned(), jobs: [job(1)].into(), is_directory: true };
     let child = vec![JobExtension::After([job(1)].into()), JobExtension::OutputsOf([outputs].into())];
     for is_marked in [false, true] {
-        let state = &mut at_level(PEOPLE);
+        let state = &mut at_level(LEVEL_7);
         apply(state, tagged(1, &["first"], vec![])).unwrap();
         apply(state, tagged(2, &["sum"], child.clone())).unwrap();
         apply(state, tagged(3, &["report"], vec![JobExtension::After([job(2)].into())])).unwrap();
@@ -231,7 +231,7 @@ fn the_descendants_of_a_job_that_was_named_by_its_id_are_outdated_when_that_leav
 
 #[test]
 fn a_parent_that_completes_after_its_failure_outdates_all_that_ran_without_it() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     let after = |parent| vec![JobExtension::After([job(parent)].into()), JobExtension::AllowsFailedParents];
     let release = Command::Child(ChildCommand::Release { job: job(2), outputs: [].into() });
     let first = [tagged(1, &["a"], vec![]), award(1, 1), fail(job(1), 1, worker(1), false)];
@@ -263,7 +263,7 @@ fn only_terms_and_labels_leave_an_output_the_same() {
 #[test]
 fn only_the_notes_on_the_calls_of_the_attempt_with_the_result_count() {
     for (noted, expected) in [(None, (0, false)), (Some(3), (3, false)), (Some(0), (0, true))] {
-        let state = &mut at_level(PEOPLE);
+        let state = &mut at_level(LEVEL_7);
         for command in [tagged(1, &[], vec![]), award(1, 1), raised(1, 1, 7), fail(job(1), 1, worker(1), true)] {
             apply(state, command).unwrap();
         }
@@ -280,7 +280,7 @@ fn only_the_notes_on_the_calls_of_the_attempt_with_the_result_count() {
 #[test]
 #[ignore = "a measurement, which needs the process for itself"]
 fn measure_a_thousand_lists_of_a_hundred_members() {
-    let state = &mut at_level(PEOPLE);
+    let state = &mut at_level(LEVEL_7);
     let (stored, resident) = (bytes(state).len(), resident_bytes());
     (0..1_000).for_each(|number| store(state, &key(&format!("batch-{number}")), &many(100, 32), &[]).unwrap());
     let in_memory = resident_bytes() - resident;

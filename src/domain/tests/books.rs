@@ -10,7 +10,7 @@ use super::ledger::{amounts, apply, assign, cluster, credit};
 use super::vault::{World, alice};
 use crate::access::{AccessCommand, Caller, Identity};
 use crate::apply::restore::Sinks;
-use crate::basics::feature_level::OFFERS;
+use crate::basics::feature_level::LEVEL_6;
 use crate::command::Reply;
 use crate::jobs::extension::WorkerExtension;
 use crate::money::books::payouts::{NewPayment, Payee, PaymentId};
@@ -26,7 +26,7 @@ const LOCAL: Caller = Caller { identity: Identity::Local { node: crate::PeerId([
 
 fn world() -> World {
     let mut world = World::without_vault();
-    apply(&mut world.state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    apply(&mut world.state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
     world
 }
 
@@ -92,7 +92,7 @@ fn a_correction_undoes_a_credit_counts_once_and_leaves_what_is_reserved() {
 fn a_credit_from_before_the_books_or_beyond_the_lines_of_a_month_counts_once() {
     let mut state = cluster();
     credit(&mut state, "alice", 100, 1).unwrap();
-    apply(&mut state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    apply(&mut state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
     assert_eq!(credit(&mut state, "alice", 100, 1), Ok(Applied::Unchanged));
     let keys = 0..ENTRIES_MAX as u64 + 5;
     keys.clone().chain(keys).for_each(|key| _ = administer(&mut state, BooksCommand::Credit(change(1, key))).unwrap());
@@ -124,7 +124,7 @@ fn the_states_of_the_last_release_keep_their_balances_and_open_their_statements_
     while !stored.is_empty() {
         let mut state = State::read_from(&mut stored).unwrap();
         let was = state.balance(alice());
-        apply(&mut state, Command::RaiseLevel { to: OFFERS }).unwrap();
+        apply(&mut state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
         assert_eq!(state.balance(alice()), was);
         with_reservations += usize::from(was.reserved.0 > 0);
         for job in state.active_jobs_after(None).map(|job| job.id).collect::<Vec<_>>() {
@@ -143,7 +143,7 @@ fn a_job_that_runs_while_the_books_open_is_in_the_first_statement_and_is_owed() 
     credit(&mut world.state, "alice", 100, 1).unwrap();
     world.run(1, 7);
     assert!(world.awards(30));
-    apply(&mut world.state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    apply(&mut world.state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
     world.finish(2);
     assert_eq!(this_month(&world.state), Sheet { opening: 93, spent: 30, ..Sheet::default() });
     assert_eq!(world.state.owed_and_paid_by_hand(worker(1)), Some((Price(30), Price(0))));
@@ -216,7 +216,7 @@ fn a_unit_changes_only_on_purpose_and_is_never_a_token() {
 #[test]
 fn a_job_without_a_sufficient_deposit_leaves_a_part_of_the_backlog_to_others() {
     let mut world = World::with_deposit(5);
-    apply(&mut world.state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    apply(&mut world.state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
     assert!(!world.awards(30));
     world.state.limits.backlog = 100;
     let mut accepts = |number: &u8| {

@@ -3,7 +3,7 @@
 use super::fixture::{complete, job, register, spec, submit, worker};
 use crate::access::{AccessCommand, ClientId, Right, TokenId};
 use crate::apply::Position;
-use crate::basics::feature_level::{BILLS, OFFERS};
+use crate::basics::feature_level::{BILLS, LEVEL_6};
 use crate::command::Reply;
 use crate::jobs::extension::JobExtension;
 use crate::state::{LIMITS, Limits};
@@ -109,7 +109,7 @@ fn clients_without_money_fill_neither_the_classes_nor_the_backlog_from_level_6_o
     assert!(["a", "b", "c", "d"].iter().all(|client| accepts(&mut state, client, 1)));
     assert!(!accepts(&mut state, "alice", 1));
 
-    apply(&mut state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    apply(&mut state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
     assert!(!accepts(&mut state, "e", 1));
     assert_eq!((0..200).filter(|_| accepts(&mut state, "a", 1)).count(), 90 - 4);
     assert_eq!(

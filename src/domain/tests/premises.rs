@@ -8,7 +8,7 @@ use crate::access::{
     AccessCommand, AccessError, Caller, ClientId, Decided, Identity, Premises, REFUSED_KEYS_MAX, RefusedKeys, Right,
     WriteKey,
 };
-use crate::basics::feature_level::{PEOPLE, RUNS};
+use crate::basics::feature_level::{LEVEL_7, RUNS};
 use crate::money::books::payouts::{NewPayment, Payee, PaymentId};
 use crate::money::books::{BalanceChange, BooksCommand};
 use crate::money::ledger::{Binding, PrepaidToken};
@@ -76,7 +76,7 @@ fn a_submission_is_outdated_only_by_a_change_of_its_callers_terms() {
 
 #[test]
 fn a_binding_without_a_price_keeps_the_newest_one() {
-    for (level, kept) in [(PEOPLE, None), (RUNS, Some(Price(5)))] {
+    for (level, kept) in [(LEVEL_7, None), (RUNS, Some(Price(5)))] {
         let state = &mut cluster(level);
         apply(state, binding("alice", Some(5))).unwrap();
         let without = Binding { client: "alice".into(), terms: Some(PrepaidToken { max_price: None }) };

@@ -1,6 +1,6 @@
 //! The times that restores have lost, and the corrections by which administrators repair the earnings of owners.
 //!
-//! Everything here belongs to feature level [`PEOPLE`](crate::basics::feature_level::PEOPLE). Below it, the books know only the
+//! Everything here belongs to feature level [`LEVEL_7`](crate::basics::feature_level::LEVEL_7). Below it, the books know only the
 //! start of the last lost time.
 
 use std::sync::Arc;

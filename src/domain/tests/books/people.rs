@@ -4,7 +4,7 @@ use super::tokens::{create, id};
 use super::{DAY_SECS, administer, change, entries, payment, this_month};
 use crate::access::{AccessCommand, AccessError, Caller, ClientId, Grant, Identity, TicketCommand};
 use crate::apply::restore::Sinks;
-use crate::basics::feature_level::{PEOPLE, RUNS};
+use crate::basics::feature_level::{LEVEL_7, RUNS};
 use crate::command::{Rejection, Reply};
 use crate::money::books::payouts::{Payee, PaymentId};
 use crate::money::books::repairs::{Correction, Repair};
@@ -20,7 +20,7 @@ use crate::{Applied, Command, Digest, LogEntry, Price, State};
 
 pub(super) fn world() -> World {
     let mut world = super::world();
-    apply(&mut world.state, Command::RaiseLevel { to: PEOPLE }).unwrap();
+    apply(&mut world.state, Command::RaiseLevel { to: LEVEL_7 }).unwrap();
     world
 }
 
@@ -189,7 +189,7 @@ fn a_refusal_has_all_decimals_until_level_8() {
     administer(state, BooksCommand::NameUnit { unit: Currency::new("EUR", 6), relabel: false }).unwrap();
     let lost = Payee::Address(payee(9));
     apply(state, correction(lost, 2_500_000, "a")).unwrap();
-    for (level, owed) in [(PEOPLE, "2.500000 EUR"), (RUNS, "2.50 EUR")] {
+    for (level, owed) in [(LEVEL_7, "2.500000 EUR"), (RUNS, "2.50 EUR")] {
         apply(state, Command::RaiseLevel { to: level }).unwrap();
         let why = format!("at most the {owed} that is owed can be subtracted");
         let refusal = Rejection::Access(AccessError::BooksRefused(why));
@@ -208,7 +208,7 @@ fn each_restore_marks_the_months_that_it_has_lost_until_it_is_checked() {
     let mut world = super::world();
     restore_after(&mut world, 35);
     assert_eq!(lost(&world.state), ("xxxxxxxx".to_owned(), 1), "level 6 does not know the end");
-    apply(&mut world.state, Command::RaiseLevel { to: PEOPLE }).unwrap();
+    apply(&mut world.state, Command::RaiseLevel { to: LEVEL_7 }).unwrap();
     apply(&mut world.state, end_warning()).unwrap();
     assert_eq!(lost(&world.state), ("xx------".to_owned(), 0));
     world.pass(60 * DAY_SECS);

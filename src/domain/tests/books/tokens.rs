@@ -3,7 +3,7 @@
 use super::{DAY_SECS, world};
 use crate::access::{AccessCommand, AccessError, ClientId, NewToken, Right, TOKENS_MAX, TokenId};
 use crate::apply::Position;
-use crate::basics::feature_level::OFFERS;
+use crate::basics::feature_level::LEVEL_6;
 use crate::command::{Rejection, Submit};
 use crate::jobs::job::Source;
 use crate::testing::fixtures;
@@ -58,7 +58,7 @@ fn in_a_full_list_the_token_that_ended_first_makes_room_from_level_6_on() {
     apply(&mut state, revoke(3)).unwrap();
     assert!(apply(&mut state, create(20_000, "lab", 1)).is_err());
 
-    apply(&mut state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    apply(&mut state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
     apply(&mut state, create(20_000, "lab", 1)).unwrap();
     assert_eq!([3, 7].map(|number| state.access().token(id(number)).is_some()), [true, false]);
     assert_eq!([20_001, 20_002].map(|number| apply(&mut state, create(number, "lab", 1)).is_ok()), [true, false]);

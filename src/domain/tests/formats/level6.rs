@@ -3,7 +3,7 @@
 
 use super::{assert_states, kinds_in, update};
 use crate::access::{AccessCommand, Grant, TicketCommand, TokenId};
-use crate::basics::feature_level::OFFERS;
+use crate::basics::feature_level::LEVEL_6;
 use crate::jobs::extension::{JobExtension, WorkerExtension};
 use crate::money::books::payouts::{NewPayment, Payee, PaymentId};
 use crate::money::books::{BalanceChange, BooksCommand};
@@ -58,12 +58,12 @@ pub(super) fn commands() -> Vec<Command> {
 
 /// Several states, one after the other.
 pub(super) fn states() -> Vec<u8> {
-    life_cycle::samples(OFFERS).iter().flat_map(bytes).collect()
+    life_cycle::samples(LEVEL_6).iter().flat_map(bytes).collect()
 }
 
 #[test]
 fn formats_of_the_sixth_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level6.txt", OFFERS), 7);
-    assert_states("level6.state", OFFERS, &states());
+    assert_eq!(kinds_in("level6.txt", LEVEL_6), 7);
+    assert_states("level6.state", LEVEL_6, &states());
 }

@@ -4,7 +4,7 @@
 
 use super::{assert_states, kinds_in, update};
 use crate::Command;
-use crate::basics::feature_level::PEOPLE;
+use crate::basics::feature_level::LEVEL_7;
 use crate::money::books::payouts::Payee;
 use crate::testing::fixtures::payee;
 use crate::tests::batches;
@@ -25,6 +25,6 @@ pub(super) fn state() -> Vec<u8> {
 #[test]
 fn formats_of_the_seventh_level_are_read_and_written_unchanged() {
     update();
-    assert_eq!(kinds_in("level7.txt", PEOPLE), 5);
-    assert_states("level7.state", PEOPLE, &state());
+    assert_eq!(kinds_in("level7.txt", LEVEL_7), 5);
+    assert_states("level7.state", LEVEL_7, &state());
 }

@@ -6,7 +6,7 @@ use super::generator::{Dice, Generator};
 use crate::access::{
     AccessCommand, Caller, ClientId, Decided, Grant, Identity, Premises, Right, TicketCommand, TokenId,
 };
-use crate::basics::feature_level::{BILLS, PEOPLE, RUNS, Rule};
+use crate::basics::feature_level::{BILLS, LEVEL_7, RUNS, Rule};
 use crate::files::{FileCommand, FileRef};
 use crate::jobs::batches::{BatchCommand, BatchKey, Entry};
 use crate::jobs::calls::CallsNote;
@@ -35,7 +35,7 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
         entry.commands.extend(replacement(state, &mut generator.dice));
         entry.at = at.after_ms(if generator.dice.one_in(150) { 31 * 86_400_000 } else { 0 });
     }
-    if state.level() >= PEOPLE {
+    if state.level() >= LEVEL_7 {
         entry.commands.extend(for_batches(state, &mut generator.dice));
         entry.commands.splice(..0, calls_note(state, &mut generator.dice));
     }

@@ -2,14 +2,14 @@
 
 use super::*;
 use crate::access::{AccessCommand, Right, TokenId};
-use crate::basics::feature_level::OFFERS;
+use crate::basics::feature_level::LEVEL_6;
 use crate::jobs::extension::JobExtension;
 use crate::trust::check::Check;
 use crate::trust::lots::LotCommand;
 
 fn world(deposit: u128) -> World {
     let mut world = World::with_deposit(deposit);
-    apply(&mut world.state, Command::RaiseLevel { to: OFFERS }).unwrap();
+    apply(&mut world.state, Command::RaiseLevel { to: LEVEL_6 }).unwrap();
     world.round();
     world
 }
@@ -147,7 +147,7 @@ fn from_level_7_on_a_payout_that_is_under_way_is_neither_written_off_nor_paid_ag
         apply(&mut world.state, Command::Chain(ChainCommand::Prepare { transaction: transaction.into(), through: 0 }))
     };
     let accepts = |world: &mut World, command| apply(&mut world.state, Command::Vault(command)).is_ok();
-    for level in [OFFERS, crate::basics::feature_level::PEOPLE] {
+    for level in [LEVEL_6, crate::basics::feature_level::LEVEL_7] {
         let mut world = world(1_000);
         apply(&mut world.state, Command::RaiseLevel { to: level }).unwrap();
         apply(&mut world.state, Command::Chain(ChainCommand::RaiseEpoch { target: target(1), least: 0 })).unwrap();
@@ -158,9 +158,9 @@ fn from_level_7_on_a_payout_that_is_under_way_is_neither_written_off_nor_paid_ag
         let mut overtaken = world.clone();
         assert!(accepts(&mut overtaken, VaultCommand::WriteOff(payee(1))));
         send(&mut overtaken).unwrap();
-        assert_eq!(accepts(&mut overtaken, VaultCommand::PayNow), level == OFFERS);
+        assert_eq!(accepts(&mut overtaken, VaultCommand::PayNow), level == LEVEL_6);
 
         send(&mut world).unwrap();
-        assert_eq!(accepts(&mut world, VaultCommand::WriteOff(payee(1))), level == OFFERS);
+        assert_eq!(accepts(&mut world, VaultCommand::WriteOff(payee(1))), level == LEVEL_6);
     }
 }

@@ -18,7 +18,7 @@ pub(super) struct Node {
 
 /// The choice for one file.
 pub(super) struct Choice {
-    lot: [u8; 8],
+    seed: [u8; 8],
     /// Nodes that would have to fetch each part from another one.
     pub without_copy: BTreeSet<NodeId>,
     /// Nodes whose uplink is in use.
@@ -26,8 +26,8 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    pub fn new(lot: u64) -> Self {
-        Self { lot: lot.to_be_bytes(), without_copy: BTreeSet::new(), sending: BTreeSet::new() }
+    pub fn new(seed: u64) -> Self {
+        Self { seed: seed.to_be_bytes(), without_copy: BTreeSet::new(), sending: BTreeSet::new() }
     }
 
     pub fn has_asked(&self, node: NodeId) -> bool {
@@ -39,7 +39,7 @@ impl Choice {
         let best = nodes.iter().min_by_key(|node| (drawbacks(node), node.round_trip))?;
         let is_as_good =
             |node: &&Node| drawbacks(node) == drawbacks(best) && node.round_trip <= best.round_trip * 5 / 4 + NOISE;
-        let rank = |id: &NodeId| (self.sending.contains(id), Digest::of(&[&self.lot[..], &id.0].concat()));
+        let rank = |id: &NodeId| (self.sending.contains(id), Digest::of(&[&self.seed[..], &id.0].concat()));
         nodes.iter().filter(is_as_good).map(|node| node.id).min_by_key(rank)
     }
 }
@@ -55,8 +55,8 @@ mod tests {
         let node = |(n, ms)| Node { id: PeerId([n; 32]), answers: n != silent, round_trip: Duration::from_millis(ms) };
         let nodes: Vec<Node> = (1..).zip(round_trips_ms).map(node).collect();
         let ids = |numbers: &[u8]| numbers.iter().map(|n| PeerId([*n; 32])).collect();
-        let choice = |lot| Choice { without_copy: ids(without_copy), sending: ids(sending), ..Choice::new(lot) };
-        let choose = |lot| choice(lot).among(&nodes).unwrap().0[0];
+        let choice = |seed| Choice { without_copy: ids(without_copy), sending: ids(sending), ..Choice::new(seed) };
+        let choose = |seed| choice(seed).among(&nodes).unwrap().0[0];
         let all: Vec<u8> = (0..300).map(choose).collect();
         (1..=3).filter(|n| all.iter().filter(|it| *it == n).count() >= 60).collect()
     }
