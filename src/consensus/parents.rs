@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use ciro_base::tasks::Tasks;
 use ciro_domain::basics::feature_level::MARKET;
-use ciro_domain::command::Submit;
 use ciro_domain::files::Owner;
 use ciro_domain::jobs::dependencies::EndedParent;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::journal::kafka::IntakeItem;
 use ciro_domain::{Command, Job, JobId, State};
 

@@ -12,16 +12,19 @@ use super::access::{AccessCommand, AccessError, Caller, Decided};
 use super::files::{FileCommand, FileError};
 use super::journal::Sink;
 use super::membership;
-use crate::basics::ids::{Digest, JobId, Price, WorkerId};
+use crate::basics::ids::{JobId, Price, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::jobs::callback::CallbackOutcome;
 use crate::jobs::dependencies::ChildCommand;
-use crate::jobs::job::{JobSpec, JobState, Source};
+use crate::jobs::job::JobState;
+use crate::jobs::messages::{Complete, Fail, Submit};
+use crate::jobs::models::ModelCommand;
 use crate::journal::kafka::{Ingest, Ingested, Partition};
 use crate::journal::sink_backlog::Backlog;
 use crate::market::auction::PackedEvidence;
 use crate::money::chain::ChainCommand;
 use crate::money::currency::Currency;
+use crate::money::model_tokens::Usage;
 use crate::state::archive::Retain;
 use crate::trust::lots::LotCommand;
 use crate::workers::reputation::Rules;
@@ -225,48 +228,11 @@ impl From<FileCommand> for Command {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Submit {
-    pub id: JobId,
-    pub spec: JobSpec,
-    /// The bytes of an inline input. `spec.input` has their digest and size.
-    #[serde(with = "serde_bytes")]
-    pub payload: Option<Vec<u8>>,
-    pub fingerprint: Digest,
-    pub source: Source,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Complete {
-    pub job: JobId,
-    pub attempt: u32,
-    pub worker: WorkerId,
-    #[serde(with = "serde_bytes")]
-    pub output: Vec<u8>,
-    /// Size of an output that the worker keeps; `output` is empty then. 0 if `output` has all of it.
-    pub kept_size: u64,
-    pub output_sha256: Digest,
-    pub exit_code: i32,
-    pub duration_ms: u64,
-    #[serde(with = "serde_bytes")]
-    pub signature: Vec<u8>,
-}
-
-impl Complete {
-    /// Size of the output, whether it is inline or kept by the worker.
-    pub fn output_size(&self) -> u64 {
-        self.kept_size.max(u64::try_from(self.output.len()).unwrap_or(u64::MAX))
+impl Usage {
+    /// The command that must precede the result.
+    pub fn command(self, result: &Complete) -> Command {
+        Command::Model(ModelCommand::Answered { job: result.job, attempt: result.attempt, usage: self })
     }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fail {
-    pub job: JobId,
-    pub attempt: u32,
-    pub worker: WorkerId,
-    pub code: String,
-    pub detail: String,
-    pub retryable: bool,
 }
 
 /// Result of one command.

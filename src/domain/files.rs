@@ -31,12 +31,12 @@ pub use self::job_inputs::{
 pub use self::outputs::Unstored;
 pub use self::parts::PARTS_MAX;
 use super::access::ClientId;
-use super::command::Complete;
 use crate::basics::cow_map::{Map, Set};
 use crate::basics::feature_level::MARKET;
 use crate::basics::ids::{Digest, JobId, NodeId};
 use crate::basics::time::Timestamp;
 use crate::jobs::job::Source;
+use crate::jobs::messages::Complete;
 
 /// The slowest link that is supported, in bytes per millisecond: 128 kbit/s.
 pub const RATE_MIN: u64 = 16;

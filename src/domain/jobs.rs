@@ -15,6 +15,7 @@ pub mod disconnect_grace;
 pub mod extension;
 pub mod job;
 pub mod keep_warm;
+pub mod messages;
 pub mod models;
 pub mod outage_wait;
 pub mod phase;

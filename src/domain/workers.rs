@@ -1,5 +1,6 @@
 //! What a worker has declared, how it has behaved, and whether it meets the requirements of a job.
 
+mod accepted_inputs;
 pub mod matching;
 pub mod reputation;
 pub mod worker;

@@ -105,7 +105,7 @@ pub(super) fn unwanted(state: &State, worker: WorkerId, heard: &LastHeartbeat) -
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::command::Complete;
+    use ciro_domain::jobs::messages::Complete;
     use ciro_domain::testing::fixtures;
     use ciro_domain::{Command, Digest, PeerId, Price, Timestamp};
 

@@ -130,8 +130,8 @@ impl PeriodicDuty for RetentionDuty {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::command::Submit;
     use ciro_domain::jobs::job::Source;
+    use ciro_domain::jobs::messages::Submit;
     use ciro_domain::testing::fixtures;
     use ciro_domain::{Digest, JobId, LogEntry};
 

@@ -11,7 +11,8 @@
 //! decides whether it still counts. A run accepts only one report, so this can not be used to fill the log with
 //! refusals.
 
-use ciro_domain::command::{Applied, Complete, Fail, Reply};
+use ciro_domain::command::{Applied, Reply};
+use ciro_domain::jobs::messages::{Complete, Fail};
 use ciro_domain::{Command, JobId, Rejection, State, WorkerId};
 
 /// The result of the check.
@@ -92,8 +93,9 @@ fn check_attempt(state: &State, id: JobId, attempt: u32, worker: WorkerId) -> Re
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::command::{LogEntry, Submit};
+    use ciro_domain::command::LogEntry;
     use ciro_domain::jobs::job::Source;
+    use ciro_domain::jobs::messages::Submit;
     use ciro_domain::testing::fixtures;
     use ciro_domain::workers::worker::{Capabilities, Liveness};
     use ciro_domain::{Digest, JobState, PeerId, Price, Timestamp};

@@ -5,8 +5,9 @@ use std::time::Duration;
 use ciro_chain::{self as chain, ContractVersion, Event, EventKind, Options, Signer, Timing, View, worker_felt};
 use ciro_domain::apply::Position;
 use ciro_domain::basics::felt::{Felt, U256};
-use ciro_domain::command::{Reply, Submit};
+use ciro_domain::command::Reply;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::journal::sink_backlog::{Backlog, Limit};
 use ciro_domain::money::chain::{
     Block, Bounds, Call, ChainCommand, Confirmation, JobStage, Landed, Payment, Policy, SettlementTarget,

@@ -3,9 +3,9 @@
 //! The new job's id follows from the old one's, so a repeated request makes no second job. A parent that has been
 //! submitted again in this way is replaced by its new job, so a caller submits parents first.
 
-use ciro_domain::command::Submit;
 use ciro_domain::jobs::extension::JobExtension;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::{Command, Digest, Job, JobId, JobSpec, State};
 use ciro_submission::{JOB_NAME_MAX, check_level};
 use warp::reply::Response;

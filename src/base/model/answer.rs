@@ -10,7 +10,7 @@
 //! * The output tokens of a usage never exceed one for each byte of generated text, plus [`MARKER_TOKENS`].
 
 use ciro_domain::Command;
-use ciro_domain::command::{Complete, Fail};
+use ciro_domain::jobs::messages::{Complete, Fail};
 use ciro_domain::jobs::models::{BAD_ANSWER, HTTP_STATUS};
 use ciro_domain::money::model_tokens::{BYTES_PER_TOKEN, Delivered, Usage};
 

@@ -3,9 +3,10 @@
 use super::lots::count_waste;
 use super::{Applier, cut, give_up};
 use crate::basics::feature_level::Rule;
-use crate::command::{Fail, Rejection, Reply};
+use crate::command::{Rejection, Reply};
 use crate::jobs::attempt_end::{Decision, End, Facts, FailureKind, Next, Uses, decide, interrupted_ms, metered_ms};
 use crate::jobs::job::{Cause, JobError};
+use crate::jobs::messages::Fail;
 use crate::jobs::models::is_suspicious;
 use crate::jobs::run::Vote;
 use crate::state::state_without_load;

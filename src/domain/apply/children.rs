@@ -5,11 +5,12 @@ use std::sync::Arc;
 use super::Applier;
 use crate::basics::feature_level::{LEVEL_7, MARKET};
 use crate::basics::ids::JobId;
-use crate::command::{Applied, Rejection, Reply, Submit};
+use crate::command::{Applied, Rejection, Reply};
 use crate::files::{FileKey, Kind, Owner};
 use crate::jobs::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT_LOST, ParentOutput};
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, Job, JobError, JobState};
+use crate::jobs::messages::Submit;
 
 impl Applier<'_> {
     /// Fails unless the cluster has all parents of a new job. The job of another owner counts as unknown.

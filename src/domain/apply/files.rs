@@ -5,11 +5,12 @@ use std::sync::Arc;
 use super::Applier;
 use crate::basics::feature_level::MARKET;
 use crate::basics::ids::JobId;
-use crate::command::{Applied, Complete, Rejection, Reply};
+use crate::command::{Applied, Rejection, Reply};
 use crate::files::{
     Copies, File, FileCommand, FileError, FileKey, FileRef, Kind, Place, Removals, Unstored, is_majority,
 };
 use crate::jobs::job::{JobSpec, Source};
+use crate::jobs::messages::Complete;
 
 impl Applier<'_> {
     pub(super) fn file(&mut self, command: &FileCommand) -> Reply {

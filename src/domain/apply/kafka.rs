@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::command::validate;
-use crate::command::{Applied, Rejection, Reply, Submit};
+use crate::command::{Applied, Rejection, Reply};
+use crate::jobs::messages::Submit;
 use crate::journal::kafka::{DeadLetter, Ingest, Ingested, Intake, IntakeItem, Partition, QueuedDeadLetter};
 use crate::journal::{Event, Sink};
 

@@ -11,7 +11,7 @@ mod values;
 use std::mem::discriminant;
 
 use self::values::{CheckResult, LIST_MAX, NAME_MAX, ensure, identifier, list, range, text};
-use super::{Command, Complete, Fail, Submit};
+use super::Command;
 use crate::access::{AccessCommand, Accounts, NAME_MAX as NAME_BYTES, is_name};
 use crate::basics::ids::Digest;
 use crate::files::Attachment;
@@ -21,6 +21,7 @@ use crate::jobs::dependencies::{OutputsOf, PARENTS_MAX};
 use crate::jobs::disconnect_grace::GRACE_MAX_SECS;
 use crate::jobs::extension::{JobExtension, Origin, WorkerExtension};
 use crate::jobs::job::{JobSpec, REDUNDANCY_MAX, Requirements, Retry, TIMEOUT_MAX_SECS};
+use crate::jobs::messages::{Complete, Fail, Submit};
 use crate::jobs::resources::Resources;
 use crate::journal::kafka::{DeadLetter, Ingest, IntakeItem, LETTER_BYTES, Partition};
 use crate::market::auction::{PackedEvidence, SEALED_MAX};

@@ -1,4 +1,4 @@
-//! A job's stored files, variables and secrets, and which of them a worker accepts.
+//! A job's stored files, variables and secrets.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
 use crate::basics::ids::Digest;
-use crate::jobs::checkpoints;
-use crate::jobs::container::{IMAGE_OPTIONS, is_image_allowed, pull_secs};
+use crate::jobs::container::pull_secs;
 use crate::jobs::dependencies::OutputsOf;
 use crate::jobs::extension::find_extension;
 use crate::jobs::job::{Job, JobSpec};
 use crate::jobs::run::Run;
-use crate::trust::Standing;
-use crate::workers::matching::Requirement;
-use crate::workers::worker::Capabilities;
 
 /// The URI of an input that is a stored file, and its scheme.
 pub const URI: &str = "ciro:";
@@ -155,68 +151,4 @@ impl Job {
         let inputs = self.spec.input_files().chain(saved).map(|file| FileKey::of(self.source, file.sha256));
         inputs.chain(votes.map(|sha256| self.output_key(sha256)))
     }
-}
-
-impl Capabilities {
-    pub fn accepted_inputs(&self) -> &[AcceptedInputs] {
-        find_extension!(self, WorkerExtension::AcceptedInputs).map_or(&[], |all| all)
-    }
-
-    /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
-    pub(crate) fn refused_inputs(&self, spec: &JobSpec, standing: Standing) -> Vec<(Requirement, String, String)> {
-        let needed = [
-            (Requirement::Files, TREES, spec.needs_trees()),
-            (Requirement::Image, IMAGE_OPTIONS, spec.image_options().is_some()),
-            (Requirement::Shared, super::shared::FEATURE, !spec.shared().is_empty()),
-            (Requirement::Shared, super::shared::URIS, spec.shared_uris().is_some()),
-            (Requirement::SaveEverySecs, checkpoints::FEATURE, spec.saves()),
-            (Requirement::SaveEverySecs, checkpoints::PARTS, spec.has_split_checkpoint()),
-            (Requirement::SaveEverySecs, checkpoints::GRACE, spec.save_grace_secs().is_some()),
-            (Requirement::SaveEverySecs, crate::jobs::project_run::FEATURE, spec.is_run()),
-            (Requirement::Preemptible, crate::market::shares::PREEMPT_FEATURE, spec.is_preemptible()),
-        ];
-        if let Some((field, feature, _)) =
-            needed.into_iter().find(|(_, feature, needs)| *needs && !self.has_feature(feature))
-        {
-            return vec![(field, format!("a worker with the feature {feature}"), "an older version".to_owned())];
-        }
-
-        if let Some(request) = spec.model().filter(|request| !self.models().names.contains(&request.name)) {
-            return vec![(Requirement::Model, request.name.clone(), self.models().names.join(", "))];
-        }
-        if let Some(request) = spec.model().filter(|request| !self.serves_path(request.path)) {
-            return vec![(Requirement::Model, format!("a server with {}", request.path.as_str()), String::new())];
-        }
-        let none = AcceptedInputs::default();
-        let accepted = self.accepted_inputs().iter().find(|accepted| accepted.kind == spec.kind).unwrap_or(&none);
-        let image = spec.container().map(|container| container.image.as_str());
-        if image.is_some() || !accepted.images.is_empty() {
-            let is_allowed = image.is_some_and(|image| is_image_allowed(&accepted.images, image));
-            let refusal = || (Requirement::Image, image.unwrap_or("no image").to_owned(), accepted.images.join(", "));
-            return (!is_allowed).then(refusal).into_iter().collect();
-        } else if spec.extensions.is_empty() {
-            return Vec::new();
-        }
-        let files = (!accepted.attachments && spec.has_files())
-            .then(|| (Requirement::Files, "a command with {files}".to_owned(), String::new()));
-        let takes_any = standing.may_take_any_variable
-            && self.has_feature(ANY_VARIABLE)
-            && self.client_code_types().contains(&spec.kind);
-        let names = spec.env().into_iter().flat_map(BTreeMap::keys);
-        let env =
-            refused_names(Requirement::Env, names.filter(|it| !takes_any || is_reserved_variable(it)), &accepted.env);
-        let secrets = refused_names(Requirement::Secrets, spec.secret_names().iter(), &accepted.secrets);
-        let saves = (spec.saves() && !self.has_feature(&checkpoints::feature_of(&spec.kind)))
-            .then(|| (Requirement::SaveEverySecs, "a command with checkpoints = true".to_owned(), String::new()));
-        [files, env, secrets, saves].into_iter().flatten().collect()
-    }
-}
-
-fn refused_names<'a>(
-    field: Requirement,
-    wanted: impl Iterator<Item = &'a String>,
-    offered: &[String],
-) -> Option<(Requirement, String, String)> {
-    let refused: Vec<&str> = wanted.filter(|name| !offered.contains(name)).map(String::as_str).collect();
-    (!refused.is_empty()).then(|| (field, refused.join(", "), offered.join(", ")))
 }

@@ -145,7 +145,7 @@ impl JobSpec {
 pub struct Input {
     pub sha256: Digest,
     pub size: u64,
-    /// `None`: the bytes are inline, in [`crate::command::Submit::payload`].
+    /// `None`: the bytes are inline, in [`crate::jobs::messages::Submit::payload`].
     pub uri: Option<Box<str>>,
 }
 

@@ -8,9 +8,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Fail;
 use crate::jobs::extension::{JobExtension, WorkerExtension, find_extension};
 use crate::jobs::job::Cause;
+use crate::jobs::messages::Fail;
 use crate::money::metering::TOKENS_FIRST;
 use crate::money::model_tokens::{Delivered, TokenPrices, Tokens, Usage};
 use crate::workers::worker::{Capabilities, Worker};

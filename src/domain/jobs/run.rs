@@ -33,7 +33,7 @@ use crate::basics::feature_level::Rule;
 use crate::basics::felt::Felt;
 use crate::basics::ids::{Digest, Price, WorkerId};
 use crate::basics::time::Timestamp;
-use crate::command::Complete;
+use crate::jobs::messages::Complete;
 use crate::market::score::Nearness;
 use crate::workers::worker::Worker;
 

@@ -27,7 +27,8 @@ use serde::{Deserialize, Serialize};
 use super::Event;
 use crate::basics::cow_map::Map;
 use crate::basics::time::Timestamp;
-use crate::command::{Rejection, Submit};
+use crate::command::Rejection;
+use crate::jobs::messages::Submit;
 
 /// Maximum size of key, value and headers in a dead letter. A value that does not fit is left out entirely.
 pub const LETTER_BYTES: usize = 1 << 20;

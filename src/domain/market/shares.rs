@@ -185,3 +185,8 @@ impl JobSpec {
         self.saves() && self.is_resumable() && self.deadline.is_none()
     }
 }
+
+/// In the order in which the use of each is recorded.
+pub(crate) fn amounts(resources: Resources) -> [u64; 3] {
+    [resources.millicpus, resources.ram_mb, resources.gpus.into()]
+}

@@ -44,8 +44,8 @@ use serde::{Deserialize, Serialize};
 use crate::basics::felt::{Felt, U256};
 use crate::basics::ids::{JobId, WorkerId};
 use crate::basics::time::Timestamp;
-use crate::command::Submit;
 use crate::jobs::job::{Cause, JobState};
+use crate::jobs::messages::Submit;
 use crate::journal::Event;
 
 /// Pending nonces: their transaction is not known to have landed.

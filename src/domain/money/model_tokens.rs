@@ -11,11 +11,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::Complete;
 use crate::jobs::extension::{JobExtension, find_extension};
-use crate::jobs::models::ModelCommand;
 use crate::jobs::run::Run;
-use crate::{Command, Job, JobSpec, Price};
+use crate::{Job, JobSpec, Price};
 
 /// The allowance for the text that a server's chat template adds to a prompt.
 pub const TEMPLATE_TOKENS: u32 = 512;
@@ -64,13 +62,6 @@ pub struct RunTokens {
     pub prices: Option<TokenPrices>,
     pub delivered: Delivered,
     pub answered: Option<Usage>,
-}
-
-impl Usage {
-    /// The command that must precede the result.
-    pub fn command(self, result: &Complete) -> Command {
-        Command::Model(ModelCommand::Answered { job: result.job, attempt: result.attempt, usage: self })
-    }
 }
 
 impl TokenPrices {

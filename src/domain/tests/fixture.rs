@@ -4,8 +4,9 @@ pub(super) use crate::testing::fixtures::bytes;
 pub(super) use crate::testing::invariants::check;
 
 use crate::basics::ids::{Digest, JobId, WorkerId};
-use crate::command::{Command, Complete, Fail, Submit};
+use crate::command::Command;
 use crate::jobs::job::{Input, JobSpec, JobState, Source};
+use crate::jobs::messages::{Complete, Fail, Submit};
 use crate::state::{LIMITS, Limits, State};
 use crate::testing::fixtures;
 use crate::workers::worker::{Capabilities, Location};

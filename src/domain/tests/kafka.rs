@@ -4,8 +4,9 @@ use super::fixture::{SMALL, check, complete, job, register, reread, spec, submit
 use crate::apply::Position;
 use crate::basics::ids::{JobId, Price};
 use crate::basics::time::Timestamp;
-use crate::command::{Applied, Command, LogEntry, Rejection, Reply, Submit};
+use crate::command::{Applied, Command, LogEntry, Rejection, Reply};
 use crate::jobs::job::JobState;
+use crate::jobs::messages::Submit;
 use crate::journal::kafka::{DeadLetter, Header, Ingest, Ingested, IntakeItem, Item, OutputTopic, Partition};
 use crate::journal::sink_backlog::{Backlog, Limit};
 use crate::journal::{Event, Sink};

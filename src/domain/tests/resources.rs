@@ -2,11 +2,12 @@
 
 use crate::apply::Position;
 use crate::basics::feature_level::{ACCESS, EXTENSIONS};
-use crate::command::{Fail, Reply, Submit};
+use crate::command::Reply;
 use crate::files::AcceptedInputs;
 use crate::jobs::container::{Container, IMAGE_UNAVAILABLE};
 use crate::jobs::extension::{JobExtension, WorkerExtension};
 use crate::jobs::job::{DAY_SECS, Requirements, Source};
+use crate::jobs::messages::{Fail, Submit};
 use crate::jobs::resources::{FEATURE, Resources, is_gpu_model};
 use crate::testing::{fixtures, invariants};
 use crate::workers::matching::{class, misfits};

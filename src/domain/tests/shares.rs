@@ -7,8 +7,9 @@ use super::queue::{apply, id, serve};
 use crate::access::ClientId;
 use crate::apply::Position;
 use crate::basics::time::Timestamp;
-use crate::command::{Command, LogEntry, Submit};
+use crate::command::{Command, LogEntry};
 use crate::jobs::job::{JobSpec, Requirements, Source};
+use crate::jobs::messages::Submit;
 use crate::market::fair_queueing::EVEN_AWARDS;
 use crate::state::{LIMITS, Limits, State};
 

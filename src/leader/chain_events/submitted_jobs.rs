@@ -15,8 +15,8 @@
 use ciro_chain::{self as chain, Event, EventKind, Handle, JobStatus, Spec};
 use ciro_consensus::RealTime;
 use ciro_domain::basics::felt::{Felt, U256};
-use ciro_domain::command::Submit;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::money::chain::{Policy, SettlementTerms, Stage, SubmittedJob};
 use ciro_domain::{JobId, Price, State, Timestamp};
 use ciro_submission::{Submission, json_format};

@@ -1,9 +1,9 @@
 //! The duty's decisions on a state, without a log.
 
 use ciro_domain::apply::Position;
-use ciro_domain::command::{Complete, Fail, Submit};
 use ciro_domain::jobs::extension::JobExtension;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::{Complete, Fail, Submit};
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Digest, JobSpec, LogEntry, PeerId, Price};
 use rand::rngs::StdRng;

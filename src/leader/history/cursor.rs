@@ -48,8 +48,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     use ciro_domain::apply::Position;
-    use ciro_domain::command::Submit;
     use ciro_domain::jobs::job::Source;
+    use ciro_domain::jobs::messages::Submit;
     use ciro_domain::state::ends::Order;
     use ciro_domain::testing::fixtures;
     use ciro_domain::{Command, Digest, JobId, LogEntry};

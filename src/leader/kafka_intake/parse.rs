@@ -1,8 +1,9 @@
 //! Turns a record into a job or a dead letter.
 
 use ciro_base::telemetry::traces;
-use ciro_domain::command::{Rejection, Submit};
+use ciro_domain::command::Rejection;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::journal::kafka::{DeadLetter, Header, IntakeItem, LETTER_BYTES, Partition};
 use ciro_domain::{JobId, JobSpec, Timestamp};
 use ciro_kafka::{HEADERS_MAX, Record};

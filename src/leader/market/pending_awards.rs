@@ -140,8 +140,8 @@ impl Award {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
-    use ciro_domain::command::Submit;
     use ciro_domain::jobs::job::{Input, Source};
+    use ciro_domain::jobs::messages::Submit;
     use ciro_domain::market::auction::Evidence;
     use ciro_domain::workers::worker::{Capabilities, Location};
     use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, Price};

@@ -1,8 +1,9 @@
 //! Clients that submit jobs, by the API with retries under one idempotency key and by Kafka, and an operator.
 
-use ciro_domain::command::{Applied, Rejection, Submit};
+use ciro_domain::command::{Applied, Rejection};
 use ciro_domain::jobs::extension::JobExtension;
 use ciro_domain::jobs::job::{Input, JobSpec, Requirements, Retry, Source};
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::money::chain::{ChainCommand, Confirmation, Policy, SettlementTerms, Stage};
 use ciro_domain::trust::check::Check;
 use ciro_domain::{Command, Digest, JobId, Price, Timestamp};

@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ciro_domain::command::{Applied, Rejection, Reply, Submit};
+use ciro_domain::command::{Applied, Rejection, Reply};
 use ciro_domain::jobs::job::Cause;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::journal::kafka::{IntakeItem, OutputTopic};
 use ciro_domain::journal::{Entry, Event, Sink};
 use ciro_domain::money::chain::{ChainCommand, Stage, StageToPark};

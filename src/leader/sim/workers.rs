@@ -15,7 +15,7 @@ use ciro_base::soft_state::LastHeartbeat;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{self as proto, coordinator_request::Body};
 use ciro_domain::basics::felt::Felt;
-use ciro_domain::command::{Complete, Fail};
+use ciro_domain::jobs::messages::{Complete, Fail};
 use ciro_domain::workers::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, JobId, Price, Timestamp, WorkerId};
 use ciro_mesh::Audience;

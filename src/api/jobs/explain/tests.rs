@@ -1,8 +1,9 @@
 //! The parts of the state that an answer uses. `bench market` measures how long it takes to collect them.
 
 use ciro_domain::apply::Position;
-use ciro_domain::command::{Command, LogEntry, Submit};
+use ciro_domain::command::{Command, LogEntry};
 use ciro_domain::jobs::job::{JobError, JobSpec, Requirements, Source};
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::money::chain::{Confirmation, Policy, SettlementTerms};
 use ciro_domain::testing::fixtures;
 use ciro_domain::workers::matching::CurrentLoad;

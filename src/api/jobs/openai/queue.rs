@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ciro_domain::command::Fail;
+use ciro_domain::jobs::messages::Fail;
 use ciro_domain::jobs::models::{ModelCommand, NO_FIRST_TOKEN};
 use ciro_domain::market::auction;
 use ciro_domain::money::ledger::Balance;

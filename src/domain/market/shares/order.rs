@@ -10,12 +10,13 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::admission::Admission;
+use super::amounts;
 use super::line::Line;
 use super::{Holding, Limit};
+use crate::basics::time::DAY_MS;
 use crate::jobs::resources::Resources;
 use crate::market::fair_queueing::{Client, Owner};
 use crate::market::queue_key::{FIRST, Place, QueueHead};
-use crate::state::index::holdings::{DAY_MS, amounts};
 use crate::workers::matching::{Class, class};
 use crate::{Job, State, Timestamp};
 

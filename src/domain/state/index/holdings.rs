@@ -1,14 +1,13 @@
 //! What each client holds now, what its jobs have used, and when they have started: see [`crate::market::shares`].
 
 use crate::basics::cow_map::{Map, Set};
+use crate::basics::time::DAY_MS;
 use crate::basics::time::Timestamp;
 use crate::jobs::job::{Job, JobState};
 use crate::jobs::resources::Resources;
 use crate::market::fair_queueing::{Client, Owner};
 use crate::market::queue_key::{FIRST, PriorityKey, priority_key};
-use crate::market::shares::Holding;
-
-pub(crate) const DAY_MS: u64 = 86_400_000;
+use crate::market::shares::{Holding, amounts};
 
 /// Use that is older than this many days counts for nothing.
 const DAYS_MAX: u64 = 30;
@@ -61,11 +60,6 @@ impl HoldingEntries {
         let used = ended_at.map(|at| (at.0 / DAY_MS, amounts));
         Some(Self { client, held, used, start: started_at.map(|at| (at, priority_key(job))) })
     }
-}
-
-/// In the order of a [`Use`].
-pub(crate) fn amounts(resources: Resources) -> [u64; 3] {
-    [resources.millicpus, resources.ram_mb, resources.gpus.into()]
 }
 
 impl Holdings {

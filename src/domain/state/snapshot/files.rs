@@ -7,9 +7,9 @@ use super::stream::{Reader, Writer};
 use super::{Error, MARKET_VERSION, Section, damaged};
 use crate::basics::cow_map::Map;
 use crate::basics::ids::JobId;
-use crate::command::Complete;
 use crate::files::{File, FileKey, FileRef, Files, Quotas, Removals, Unstored};
 use crate::jobs::job::Job;
+use crate::jobs::messages::Complete;
 
 /// The quotas, and the numbers of entries and of results.
 type Head = (Quotas, u64, u64);

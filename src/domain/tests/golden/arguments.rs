@@ -3,8 +3,8 @@
 use goldenscript::ArgumentConsumer;
 
 use super::Outcome;
-use crate::command::Complete;
 use crate::jobs::extension::WorkerExtension;
+use crate::jobs::messages::Complete;
 use crate::journal::Sink;
 use crate::market::price_limit::Escalation;
 use crate::tests::fixture::{job, register, spec, submit, worker};

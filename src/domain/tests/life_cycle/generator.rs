@@ -5,13 +5,13 @@
 //! later feature levels.
 
 use crate::access::AccessCommand;
-use crate::command::{Complete, Fail, Submit};
 use crate::files::{AcceptedInputs, Copies, FileCommand, FileRef, Object};
 use crate::jobs::checkpoints::Save;
 use crate::jobs::container::Container;
 use crate::jobs::dependencies::{ChildCommand, OutputsOf, ParentOutput};
 use crate::jobs::extension::{JobExtension, WorkerExtension};
 use crate::jobs::job::{Input, Retry, Source};
+use crate::jobs::messages::{Complete, Fail, Submit};
 use crate::jobs::resources::Resources;
 use crate::money::chain::{Confirmation, Policy, SettlementTerms};
 use crate::trust::WorkerChoice;

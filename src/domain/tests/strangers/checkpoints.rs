@@ -7,9 +7,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Digest;
-use crate::command::Fail;
 use crate::files::{Copies, FileCommand, FileKey, FileRef, Object};
 use crate::jobs::checkpoints::Save;
+use crate::jobs::messages::Fail;
 use crate::workers::worker::Liveness;
 
 fn file(content: u8) -> FileRef {

@@ -2,7 +2,7 @@
 
 use super::lots::{checked, small_check};
 use super::*;
-use crate::command::Fail;
+use crate::jobs::messages::Fail;
 use crate::trust::check::{Check, Judge, NOT_REPEATABLE};
 use crate::trust::lots::{IDLE_MS, STUCK_MS};
 

@@ -1,7 +1,7 @@
 //! Metered jobs pay for their time, however their client ends them. Every bid here is 10, for a timeout of 10 s.
 
 use super::*;
-use crate::command::{Complete, Fail};
+use crate::jobs::messages::{Complete, Fail};
 use crate::trust::check::Check;
 use crate::workers::worker::Liveness;
 

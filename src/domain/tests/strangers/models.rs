@@ -1,8 +1,8 @@
 //! Requests to models at feature level 5: their bills, and who is rated for a failure.
 
 use super::{Market, registration};
-use crate::command::Fail;
 use crate::jobs::extension::{JobExtension, WorkerExtension};
+use crate::jobs::messages::Fail;
 use crate::jobs::models::{ModelCommand, ModelDetails, ModelLimits, ModelPath, ModelRequest, ModelTerms, Models};
 use crate::money::model_tokens::{Delivered, TokenPrices, Tokens, Usage};
 use crate::testing::fixtures;

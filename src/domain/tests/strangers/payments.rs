@@ -3,9 +3,9 @@
 use super::*;
 use crate::Digest;
 use crate::basics::feature_level::{BILLS, NEWEST};
-use crate::command::Fail;
 use crate::files::{Copies, FileCommand, FileRef, Object};
 use crate::jobs::checkpoints::Save;
+use crate::jobs::messages::Fail;
 use crate::jobs::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
 use crate::money::metering;
 use crate::money::model_tokens::{Delivered, TokenPrices, Usage};

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::Digest;
-use crate::command::Fail;
+use crate::jobs::messages::Fail;
 use crate::trust::WorkerChoice;
 use crate::workers::reputation::SAFE_FLOOR;
 

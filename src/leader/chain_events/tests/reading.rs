@@ -2,8 +2,8 @@
 
 use ciro_base::tasks::Tasks;
 use ciro_chain::testing::endpoint::{Answer, Endpoint, SEPOLIA, options};
-use ciro_domain::command::Submit;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::state::LIMITS;
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Digest, JobSpec};

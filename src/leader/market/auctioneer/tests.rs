@@ -3,8 +3,8 @@
 use ciro_base::soft_state::LastHeartbeat;
 use ciro_base::{clock, wire};
 use ciro_domain::apply::Position;
-use ciro_domain::command::Submit;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Digest, JobSpec, LogEntry, Price};
 use ciro_mesh::Identity;

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use ciro_base::clock;
 use ciro_domain::apply::Position;
-use ciro_domain::command::{Fail, Submit};
 use ciro_domain::jobs::job::{Cause, Source, Transition};
+use ciro_domain::jobs::messages::{Fail, Submit};
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, Digest, JobId, JobSpec, LogEntry, PeerId, Price};
 

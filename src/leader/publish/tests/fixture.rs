@@ -1,8 +1,9 @@
 //! A state to apply commands to, and the records that follow from it.
 
 use ciro_domain::apply::Position;
-use ciro_domain::command::{Complete, Fail, LogEntry, Submit};
+use ciro_domain::command::LogEntry;
 use ciro_domain::jobs::job::{JobSpec, Retry, Source};
+use ciro_domain::jobs::messages::{Complete, Fail, Submit};
 use ciro_domain::journal::kafka;
 use ciro_domain::journal::kafka::{DeadLetter, Header, Ingest, Item as Taken, Partition};
 use ciro_domain::testing::fixtures;

@@ -3,8 +3,9 @@
 use ciro_chain::ContractVersion;
 use ciro_domain::apply::Position;
 use ciro_domain::basics::felt::Felt;
-use ciro_domain::command::{Complete, Fail, LogEntry, Submit};
+use ciro_domain::command::LogEntry;
 use ciro_domain::jobs::job::{JobSpec, Retry, Source};
+use ciro_domain::jobs::messages::{Complete, Fail, Submit};
 use ciro_domain::journal::Sink;
 use ciro_domain::money::chain::{
     Block, Bounds, ChainCommand, Confirmation, JobStage, Landed, Policy, SettlementTarget, SettlementTerms, Stage,

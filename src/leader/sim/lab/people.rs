@@ -1,9 +1,9 @@
 //! The clients of a lab. Each keeps a number of jobs unfinished, and may think between two of them.
 
 use ciro_domain::access::ClientId;
-use ciro_domain::command::Submit;
 use ciro_domain::jobs::extension::JobExtension;
 use ciro_domain::jobs::job::Source;
+use ciro_domain::jobs::messages::Submit;
 use ciro_domain::jobs::resources::Resources;
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, Digest, JobId, JobSpec, JobState, Price};

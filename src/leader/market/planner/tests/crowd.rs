@@ -1,7 +1,7 @@
 //! Simulated fleets of 100 to 10 000 workers. Worker `n` asks a price of `n`, times the size of the job.
 
-use ciro_domain::command::Complete;
 use ciro_domain::files::FileRef;
+use ciro_domain::jobs::messages::Complete;
 use ciro_domain::workers::matching::class;
 use ciro_domain::workers::worker::{Capabilities, Liveness};
 
