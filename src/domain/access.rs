@@ -1,4 +1,5 @@
 //! Access: tokens and their rights, whether a token is needed, which workers may take part, and the audit.
+//! This folder has who may do what. It may use `basics`, `membership`, `command`, `market` and `money`.
 //!
 //! Every node decides by this state alone. The API checks a call's right before it runs ([`Right`]). Client commands
 //! carry their [`Caller`] into the log, and `apply` checks again that the caller's token is valid at that place. So a

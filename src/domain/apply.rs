@@ -1,4 +1,6 @@
 //! Applies log entries; nothing else changes the state.
+//! This folder has every change of the state. It may use `basics`, `membership`, `access`, `files`, `jobs`, `journal`,
+//! `market`, `money`, `trust`, `workers`, `command` and `state`.
 //!
 //! The commands of a record are applied in order, and each sees the effect of those before it. A rejected
 //! command changes nothing. After the last command, the state is cut back to its limits, and every changed

@@ -1,4 +1,4 @@
-//! Values and containers that all other folders need: ids, time, feature levels, encoding.
+//! Values and containers that all other folders need: ids, time, feature levels, encoding. It uses none.
 
 #[macro_use]
 mod named_enum;

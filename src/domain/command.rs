@@ -1,4 +1,6 @@
 //! Commands to the state, and their replies.
+//! This folder also has the [declaration] and the [limits](validate) of each command. It may use `basics`,
+//! `membership`, `access`, `files`, `jobs`, `journal`, `market`, `money`, `trust`, `workers` and `state`.
 //!
 //! A [`LogEntry`] is one log entry: commands that arrived together, with one timestamp from the leader. Each command
 //! gets one [`Reply`]. A rejection is replicated and returned like a success, but changes nothing.

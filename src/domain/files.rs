@@ -1,4 +1,5 @@
 //! The list of the files that the cluster stores. Their bytes are not in the log.
+//! This folder has stored files, and how jobs name them. It may use `basics`, `access` and `jobs`.
 //!
 //! An entry belongs to an [`Owner`]. Receipts and Kafka records show digests, so a digest alone gives no access: an
 //! owner gets an entry only by delivering the bytes.

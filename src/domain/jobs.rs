@@ -1,5 +1,6 @@
 //! What a job is, and the rules of its life: its record, runs and attempts, and a file for each option.
 //! Begin with [`job`].
+//! It may use `basics`, `access`, `files`, `market`, `money`, `trust` and `workers`.
 
 pub mod attempt_end;
 pub(crate) mod attempt_fence;

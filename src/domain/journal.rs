@@ -1,4 +1,5 @@
 //! The journal: events in the order of the log, for everything that reports them to the outside.
+//! This folder also has what [Kafka](kafka) has read and got. It may use `basics`, `jobs`, `workers` and `command`.
 //!
 //! `apply` appends entries; each sink reads from its replicated cursor. Sequence numbers are never reused and never
 //! change. Entries that every registered sink has are dropped, except for the newest [`KEEP`].

@@ -3,6 +3,10 @@
 //! Everything here is pure: the same commands in the same order give the same state, byte for byte, on
 //! every node. No clock, no randomness, no I/O, no hash maps, no knowledge of the leader. Input from
 //! outside, such as the time, arrives in the [`command::LogEntry`].
+//!
+//! The folders, from the lowest: [`basics`]; [`membership`]; the records and their rules, in [`access`], [`jobs`],
+//! [`workers`], [`market`], [`money`], [`trust`], [`files`] and [`journal`]; [`command`] and [`state`], which contain
+//! them; [`apply`]. Each header says what its folder may use. Any folder may also add queries to [`State`].
 
 #[macro_use]
 pub mod basics;

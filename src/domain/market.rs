@@ -1,4 +1,5 @@
 //! Who gets a job, and when: the order of the queue, the shares of clients, bids, and the [auction].
+//! It may use `basics`, `access`, `jobs` and `workers`.
 
 pub mod auction;
 pub mod bid_proof;

@@ -1,4 +1,5 @@
 //! Members of the cluster, the planned changes, and invitations.
+//! This folder is about coordinators only. It may use `basics`.
 //!
 //! Raft's own membership lists the voters and learners at a log entry. This module adds what Raft does not
 //! store: the role that each node shall have (`desired_role`), its data directory, its last address, and the

@@ -1,4 +1,5 @@
 //! What a job costs, and who pays whom.
+//! It may use `basics`, `access`, `jobs`, `journal`, `trust` and `workers`.
 //!
 //! A job has a [bill]. The [ledger] takes it from a balance, the [books] record that for statements, and the [vault] backs
 //! balances with deposits. Other jobs are settled on the [chain]. Each worker has its [earnings].

@@ -1,4 +1,6 @@
 //! The replicated state.
+//! This folder also has its indexes, its [snapshot] and the [archive]. It may use `basics`, `membership`, `access`,
+//! `files`, `jobs`, `journal`, `market`, `money`, `trust`, `workers` and `command`.
 //!
 //! Jobs, workers, payloads, outputs and the journal are stored; the indexes in [`crate::state::index`] are computed
 //! from them. Inputs and outputs are kept apart from the jobs, so that a transition copies only a small
@@ -47,7 +49,7 @@ use crate::state::idempotency_keys::IdempotencyKeys;
 use crate::state::index::{Index, state_index};
 use crate::trust::lots::Lots;
 use crate::workers::reputation::{self, Rules, is_banned};
-use crate::workers::worker::{Liveness, REPUTATION_START, Worker, WorkerState};
+use crate::workers::worker::{REPUTATION_START, Worker, WorkerState, state_without_load};
 
 /// Limits of the state. They are part of `apply`, so they are the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -488,14 +490,4 @@ impl State {
 /// The name of a history that begins with this hash; never 0.
 pub(super) fn name_of(hash: &Digest) -> u64 {
     hash.0.first_chunk().map_or(1, |bytes| u64::from_be_bytes(*bytes)).max(1)
-}
-
-/// A worker's state without regard to the jobs it holds.
-pub(super) fn state_without_load(worker: &Worker) -> WorkerState {
-    match (worker.verdict, worker.draining) {
-        (Liveness::Offline, _) => WorkerState::Offline,
-        (Liveness::Unhealthy, _) => WorkerState::Unhealthy,
-        (Liveness::Online, true) => WorkerState::Draining,
-        (Liveness::Online, false) => WorkerState::Online,
-    }
 }

@@ -1,4 +1,6 @@
 //! Which workers the operator trusts or has blocked, and which of them a job allows.
+//! This folder also has the [checks](check) of strangers' results. It may use `basics`, `access`, `files`, `jobs` and
+//! `workers`.
 //!
 //! Keys and payout addresses are free, so trust is never earned: only an administrator gives it. A worker that is not
 //! trusted is a *stranger*. Everything here needs feature level [`MARKET`](crate::basics::feature_level::MARKET).

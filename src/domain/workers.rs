@@ -1,4 +1,5 @@
 //! What a worker has declared, how it has behaved, and whether it meets the requirements of a job.
+//! It may use `basics`, `files`, `jobs`, `market`, `money` and `trust`.
 
 mod accepted_inputs;
 pub mod matching;

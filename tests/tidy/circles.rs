@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::tokens::{Token, text, tokens};
 
-type ModulePath = Vec<String>;
+pub type ModulePath = Vec<String>;
 
 /// The files that import themselves through other files.
 pub fn in_circles(sources: &BTreeMap<ModulePath, String>) -> Vec<String> {
@@ -28,7 +28,7 @@ pub fn in_circles(sources: &BTreeMap<ModulePath, String>) -> Vec<String> {
 }
 
 /// Every path outside of the file's tests.
-fn named_paths(tokens: &[Token]) -> Vec<ModulePath> {
+pub fn named_paths(tokens: &[Token]) -> Vec<ModulePath> {
     let is_test_module = |at: &usize| [0, 1, 2].map(|step| text(tokens, at + step)) == ["mod", "tests", "{"];
     let end = (0..tokens.len()).find(is_test_module).unwrap_or(tokens.len());
     let mut paths = Vec::new();
@@ -56,7 +56,7 @@ fn named_paths(tokens: &[Token]) -> Vec<ModulePath> {
 }
 
 /// The paths of `a::{b, c::d}`.
-fn expanded(tree: &[Token]) -> Vec<ModulePath> {
+pub fn expanded(tree: &[Token]) -> Vec<ModulePath> {
     let mut paths = Vec::new();
     let (mut path, mut groups) = (ModulePath::new(), Vec::new());
     for token in tree {
@@ -75,7 +75,7 @@ fn expanded(tree: &[Token]) -> Vec<ModulePath> {
     paths
 }
 
-fn absolute(file: &[String], path: &[String]) -> ModulePath {
+pub fn absolute(file: &[String], path: &[String]) -> ModulePath {
     if path.first().is_some_and(|first| first == "crate") {
         return path[1..].to_vec();
     }

@@ -7,11 +7,13 @@
 
 #![allow(clippy::unwrap_used, reason = "a failed test is the message")]
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 mod circles;
+mod folders;
 mod tokens;
 use tokens::{Token, text, tokens};
 
@@ -22,6 +24,7 @@ const IMPURE: &[&str] = &["rand", "tokio", "reqwest", "nix", "tracing", "HashMap
 /// Modules of `std` for which the same holds.
 const IMPURE_STD: &[&str] = &["env", "fs", "net", "process", "thread"];
 
+const DOMAIN_FOLDERS_MAX: usize = 14;
 const FILE_LINES_MAX: usize = 500;
 const FUNCTION_LINES_MAX: usize = 70;
 
@@ -62,16 +65,28 @@ fn the_files_of_a_crate_import_each_other_in_one_direction() {
         files_under(&project.join("src"), "rs").into_iter().filter(|it| it.ends_with("lib.rs")).collect();
     assert!(roots.len() > 1, "{roots:?}");
     for folder in roots.iter().map(|root| root.parent().unwrap()) {
-        let files = files_under(folder, "rs").into_iter().map(|file| {
-            (module_path(&file.strip_prefix(folder).unwrap().to_string_lossy()), fs::read_to_string(&file).unwrap())
-        });
-        // The parts of the simulation, which is test code, are fields of one world and act on it.
-        let is_test = |path: &[String]| path.iter().any(|part| part == "tests" || part == "sim");
-        let mut circles = circles::in_circles(&files.filter(|(path, _)| !is_test(path)).collect());
+        let mut circles = circles::in_circles(&sources(folder));
         // Records such as jobs, runs and commands contain each other, but none of them knows the state.
         circles.retain(|file| !folder.ends_with("domain") || file == "state");
         assert_eq!(circles, [""; 0], "{}", folder.display());
     }
+}
+
+#[test]
+fn the_domain_has_few_folders_and_each_uses_what_its_header_names() {
+    let sources = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/domain"));
+    assert!(sources.keys().filter(|path| path.len() == 1).count() <= DOMAIN_FOLDERS_MAX);
+    assert_eq!(folders::findings(&sources), [""; 0]);
+}
+
+/// The files of a crate, without its tests.
+fn sources(folder: &Path) -> BTreeMap<Vec<String>, String> {
+    let files = files_under(folder, "rs").into_iter().map(|file| {
+        (module_path(&file.strip_prefix(folder).unwrap().to_string_lossy()), fs::read_to_string(&file).unwrap())
+    });
+    // The parts of the simulation, which is test code, are fields of one world and act on it.
+    let is_test = |path: &[String]| path.iter().any(|part| part == "tests" || part == "sim");
+    files.filter(|(path, _)| !is_test(path)).collect()
 }
 
 /// Every file below `folder`, sorted. Only those with `extension`, unless it is empty.

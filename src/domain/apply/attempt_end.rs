@@ -9,10 +9,10 @@ use crate::jobs::job::{Cause, JobError};
 use crate::jobs::messages::Fail;
 use crate::jobs::models::is_suspicious;
 use crate::jobs::run::Vote;
-use crate::state::state_without_load;
 use crate::workers::matching::{fits, may_win};
 use crate::workers::reputation::is_banned;
 use crate::workers::worker::WorkerState;
+use crate::workers::worker::state_without_load;
 use crate::{Job, JobId, JobState, WorkerId};
 
 impl Applier<'_> {

@@ -7,12 +7,12 @@ use crate::basics::ids::{Digest, JobId, Price};
 use crate::command::Rejection;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Job, Outcome};
-use crate::state::state_without_load;
 use crate::trust::check::CheckOf;
 use crate::trust::lots::BatchId;
 use crate::trust::lots::trials::{NO_LOT, Repeat, Trials};
 use crate::workers::matching::may_win;
 use crate::workers::worker::WorkerState;
+use crate::workers::worker::state_without_load;
 
 impl Applier<'_> {
     /// Starts the repeat of a trusted result that is about to complete its job, if that can open the batch to a stranger.

@@ -6,9 +6,9 @@ use crate::basics::cow_map::Set;
 use crate::basics::feature_level::MARKET;
 use crate::basics::ids::WorkerId;
 use crate::jobs::attempt_end::End;
-use crate::state::state_without_load;
 use crate::trust::Departed;
 use crate::workers::reputation::{drawn_back, hours};
+use crate::workers::worker::state_without_load;
 use crate::workers::worker::{REPUTATION_START, Worker, WorkerState};
 
 impl Applier<'_> {

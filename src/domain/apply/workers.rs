@@ -10,8 +10,8 @@ use crate::command::{Applied, Rejection, Reply};
 use crate::jobs::attempt_end::{End, LOST};
 use crate::jobs::job::{Cause, JobError};
 use crate::journal::Event;
-use crate::state::state_without_load;
 use crate::workers::reputation::{self, Fact, Rules};
+use crate::workers::worker::state_without_load;
 use crate::workers::worker::{Capabilities, Liveness, Location, REPUTATION_START, Worker, WorkerState};
 
 /// Reason given when a worker leaves.

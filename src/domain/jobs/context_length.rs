@@ -13,10 +13,10 @@ use crate::basics::feature_level::Rule;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::JobError;
 use crate::jobs::models::{ANSWERED, HTTP_STATUS};
-use crate::state::state_without_load;
 use crate::workers::matching::may_win;
 use crate::workers::reputation::is_banned;
 use crate::workers::worker::WorkerState;
+use crate::workers::worker::state_without_load;
 use crate::{Job, State, WorkerId};
 
 /// A request goes on to another worker.

@@ -16,10 +16,10 @@ use std::collections::BTreeMap;
 use crate::jobs::job::Cause;
 use crate::jobs::phase::RunPhase;
 use crate::jobs::run::Run;
-use crate::state::state_without_load;
 use crate::workers::matching::{Class, class, may_win};
 use crate::workers::reputation::is_banned;
 use crate::workers::worker::WorkerState;
+use crate::workers::worker::state_without_load;
 use crate::{Job, State, Timestamp};
 
 /// The least time that a run waits after another worker has returned.

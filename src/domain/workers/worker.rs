@@ -136,3 +136,13 @@ pub struct Worker {
 pub fn is_worker_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && !text.contains(char::is_control)
 }
+
+/// A worker's state without regard to the jobs it holds.
+pub(crate) fn state_without_load(worker: &Worker) -> WorkerState {
+    match (worker.verdict, worker.draining) {
+        (Liveness::Offline, _) => WorkerState::Offline,
+        (Liveness::Unhealthy, _) => WorkerState::Unhealthy,
+        (Liveness::Online, true) => WorkerState::Draining,
+        (Liveness::Online, false) => WorkerState::Online,
+    }
+}
