@@ -194,13 +194,6 @@ impl Authorized {
         }
     }
 
-    /// Whether the caller may see the credentials in a job that was submitted so: its client and administrators may.
-    pub fn sees_credentials(&self, source: Source) -> bool {
-        let may = |token: &Arc<Token>| token.rights.has(Right::Admin) || source == self.source;
-        let is_local = matches!(self.caller.identity, Identity::Local { .. });
-        !self.premises.terms.is_token_required || is_local || self.token.as_ref().is_some_and(may)
-    }
-
     /// Whether the caller may see what goes beyond the result of a probe.
     pub fn sees_details(&self, is_required: bool) -> bool {
         !is_required || self.has(Right::Metrics)
@@ -209,6 +202,14 @@ impl Authorized {
     #[cfg(test)]
     pub fn anonymous() -> Self {
         Self::new(Caller { identity: Identity::Anonymous, address: None }, Premises::default())
+    }
+}
+
+impl ciro_bodies::job::Viewer for Authorized {
+    fn sees_credentials(&self, source: Source) -> bool {
+        let may = |token: &Arc<Token>| token.rights.has(Right::Admin) || source == self.source;
+        let is_local = matches!(self.caller.identity, Identity::Local { .. });
+        !self.premises.terms.is_token_required || is_local || self.token.as_ref().is_some_and(may)
     }
 }
 

@@ -26,7 +26,7 @@ use ciro_domain::basics::felt::U256;
 
 use super::problem::{Code, Problem};
 use super::route::Route;
-use super::settlement::chain_name;
+use ciro_bodies::settlement::chain_name;
 
 pub fn routes() -> Vec<Route> {
     let mut routes = status::routes();

@@ -1,5 +1,6 @@
 //! The cluster's membership and log, and the transfer of leadership.
 
+use ciro_bodies::cluster::{ClusterBody, HandedOverBody};
 use ciro_consensus as consensus;
 use ciro_domain::NodeId;
 use ciro_domain::access::Right;
@@ -8,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::member_body::{MemberBody, StorageBody};
 use super::params::{PEER_ID, looks_like_peer_id};
 use super::problem::{Code, Problem};
 use super::request::Request;
@@ -42,57 +42,11 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = Cluster)]
-struct ClusterBody {
-    node_id: String,
-    role: &'static str,
-    term: u64,
-    leader_id: Option<String>,
-    /// The last leader that this node has seen, also while there is none.
-    last_leader_id: Option<String>,
-    members: Vec<MemberBody>,
-    /// Ids of the voters.
-    voters: Vec<String>,
-    /// Ids of the learners.
-    learners: Vec<String>,
-    /// Voters that this node has not seen for a long time.
-    dead_voters: Option<Vec<String>>,
-    /// The change of membership that is in progress.
-    change_in_flight: Option<String>,
-    /// Whether the other members report that this node was removed.
-    removed: bool,
-    applied_index: u64,
-    committed_index: u64,
-    last_log_index: u64,
-    /// Index of the newest snapshot; 0 if there is none.
-    snapshot_index: u64,
-    /// Log entries up to this index were removed.
-    purged_index: u64,
-    log_entries: u64,
-    /// The feature level of the cluster: the set of log formats that its members use.
-    feature_level: u32,
-    storage: StorageBody,
-    /// The last time that this node handed leadership over, since it started.
-    handed_over: Option<HandedOverBody>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = HandedOver)]
-struct HandedOverBody {
-    #[schema(format = DateTime)]
-    at: String,
-    to: String,
-    #[schema(pattern = "^(asked|stopping|slow_disk|snapshot|clock|files|storage_full)$")]
-    reason: &'static str,
-    detail: String,
-}
-
 fn handed_over(handed: &consensus::HandedOver) -> HandedOverBody {
     HandedOverBody {
         at: json_format::time(handed.at),
         to: handed.to.to_string(),
-        reason: handed.reason.as_str(),
+        reason: handed.reason.as_str().to_owned(),
         detail: handed.reason.detail().to_owned(),
     }
 }
@@ -135,7 +89,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
     let dead_voters = members.iter().filter(|it| it.voter && it.dead == Some(true)).map(|it| it.id.clone()).collect();
     respond::json(&ClusterBody {
         node_id: status.node.to_string(),
-        role: status.role.as_str(),
+        role: status.role.as_str().to_owned(),
         term: status.term,
         leader_id: status.leader.map(|leader| leader.to_string()),
         last_leader_id: api.elections.last_leader(),
@@ -152,7 +106,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         purged_index: status.purged,
         log_entries: status.last_log.saturating_sub(status.purged),
         feature_level: status.level,
-        storage: api.client().storage().into(),
+        storage: crate::member_body::storage(api.client().storage()),
         handed_over: api.client().handed_over().as_ref().map(handed_over),
     })
 }

@@ -33,7 +33,6 @@ use warp::http::HeaderValue;
 use warp::reply::Response;
 use warp::sse::Event as Sent;
 
-use super::jobs::progress::ProgressEvent;
 use super::jobs::read::source_of;
 use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
@@ -42,6 +41,7 @@ use super::route::{Header, Route};
 use super::shares::Permit;
 use super::{Api, json_format};
 use crate::access::{Need, Scope};
+use ciro_bodies::logs::ProgressEvent;
 
 /// Events read from the journal at once, and buffered for a slow client.
 const AHEAD: usize = 256;
@@ -225,7 +225,7 @@ async fn feed(api: Api, start: u64, selection: Selection, out: mpsc::Sender<Sent
             changed = applied.changed() => changed.is_err(),
             () = out.closed() => true,
             _ = look.tick(), if selection.job.is_some() => {
-                let now = selection.job.and_then(|job| ProgressEvent::now(&api, job, selection.scope));
+                let now = selection.job.and_then(|job| crate::jobs::progress::event(&api, job, selection.scope));
                 let now = now.filter(|now| told.as_ref() != Some(now));
                 let event = now.as_ref().and_then(|now| Sent::default().event("progress").json_data(now).ok());
                 told = now.or(told);

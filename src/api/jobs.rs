@@ -5,23 +5,15 @@ mod archived;
 mod awaited;
 mod batch_body;
 mod batches;
-mod bill;
-mod body;
 mod bulk;
 mod callback;
-mod checkpoints;
-mod checks;
 mod children;
 mod ended;
-mod error_body;
-mod events_body;
 mod explain;
 mod filter;
-pub(crate) mod inputs;
 mod keyed;
 mod list;
 mod logs;
-mod membership;
 mod narrowing;
 mod newest;
 pub(crate) mod openai;
@@ -31,19 +23,14 @@ mod pipeline;
 pub(crate) mod progress;
 pub(crate) mod read;
 pub mod receipt;
-mod requirements;
 mod rerun;
-mod result_body;
 mod results;
-mod runs;
 mod secrets;
 mod ssh;
-mod status_body;
 mod submission;
 mod submit;
 mod summary;
 pub(crate) mod too_low;
-mod totals;
 mod types;
 mod update;
 
@@ -51,6 +38,12 @@ pub use callback::{QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX, answer as answer_abo
 pub use explain::answer as answer_about_job;
 pub use summary::Cache as SummaryCache;
 
+use ciro_bodies::explanation::Explanation;
+use ciro_bodies::job::{JobBody, JobList};
+use ciro_bodies::job_events::JobEvents;
+use ciro_bodies::job_result::ResultBody;
+use ciro_bodies::job_status::JobStatus;
+use ciro_bodies::receipt::SignedReceipt;
 use ciro_domain::access::Right;
 use ciro_submission::Submission;
 use warp::http::Method;
@@ -113,8 +106,8 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         Route::post(Right::Submit, "/jobs", "Submit a job", submit::one)
             .header(IDEMPOTENCY_KEY)
             .takes::<Submission>(true, limits.body_bytes)
-            .answers::<body::JobBody>(201, "Accepted: a majority of the voters has the job on disk")
-            .answers::<body::JobBody>(200, "The job was already accepted with the same key and body")
+            .answers::<JobBody>(201, "Accepted: a majority of the voters has the job on disk")
+            .answers::<JobBody>(200, "The job was already accepted with the same key and body")
             .located()
             .submission()
             .problems(&accepted),
@@ -148,7 +141,7 @@ fn changes() -> Vec<Route> {
     vec![
         Route::new(Need::ChangeJobs, Method::DELETE, "/jobs/{id}", "Cancel a job that has not ended", submit::cancel)
             .param(Param::new("reason", Kind::Text(256), "Reason for the cancellation, shown in the job's history."))
-            .answers::<body::JobBody>(
+            .answers::<JobBody>(
                 200,
                 "Cancelled. A job with a held result stays pending, and completes if its lot passes",
             )
@@ -160,7 +153,7 @@ fn changes() -> Vec<Route> {
             "Retry a failed job with a new limit of attempts",
             submit::retry,
         )
-        .answers::<body::JobBody>(200, "The job is pending again, or had not ended")
+        .answers::<JobBody>(200, "The job is pending again, or had not ended")
         .write()
         .problems(&[
             Code::UnknownJob,
@@ -189,7 +182,7 @@ fn lists() -> Vec<Route> {
                  ended: finished jobs, last ended first, including those that only the history has.",
             ))
             .fresh()
-            .answers::<body::JobList>(
+            .answers::<JobList>(
                 200,
                 "A page of jobs. While archived jobs are searched, a page can have few or no jobs and still a \
                  next_cursor: request the next page until there is none",
@@ -264,7 +257,7 @@ fn parts() -> Vec<Route> {
                 "Maximum time to wait in seconds; 30 by default. After it, the job is returned in its current state.",
             ))
             .fresh()
-            .answers::<body::JobBody>(200, "The job")
+            .answers::<JobBody>(200, "The job")
             .problems(&[
                 Code::UnknownJob,
                 Code::ArchiveDamaged,
@@ -274,11 +267,11 @@ fn parts() -> Vec<Route> {
             ]),
         Route::get(Need::SeeJobs, "/jobs/{id}/status", "Get the current state of a job", read::status)
             .fresh()
-            .answers::<status_body::JobStatus>(200, "State, attempt, worker, progress and lease")
+            .answers::<JobStatus>(200, "State, attempt, worker, progress and lease")
             .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
         Route::get(Need::SeeJobs, "/jobs/{id}/result", "Get the result of a completed job", read::result)
             .fresh()
-            .answers::<result_body::ResultBody>(200, "The output, its digest and the worker's signature")
+            .answers::<ResultBody>(200, "The output, its digest and the worker's signature")
             .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::ArchiveDamaged]),
         Route::get(
             Need::SeeJobs,
@@ -287,7 +280,7 @@ fn parts() -> Vec<Route> {
             receipt::get,
         )
         .fresh()
-        .answers::<receipt::SignedReceipt>(200, "The job, its signed results, awards and payments, signed by this node")
+        .answers::<SignedReceipt>(200, "The job, its signed results, awards and payments, signed by this node")
         .problems(&[Code::UnknownJob, Code::NotFinished, Code::NoResult, Code::ArchiveDamaged]),
         output(),
         kept(),
@@ -297,11 +290,11 @@ fn parts() -> Vec<Route> {
         submission::route(),
         Route::get(Need::SeeJobs, "/jobs/{id}/events", "Get the history of a job", read::events)
             .fresh()
-            .answers::<events_body::JobEvents>(200, "All changes of the job's state, oldest first")
+            .answers::<JobEvents>(200, "All changes of the job's state, oldest first")
             .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
         Route::get(Need::SeeJobs, "/jobs/{id}/explain", "Explain why a job is in its current state", explain::get)
             .fresh()
-            .answers::<explain::Explanation>(200, "The reason, with the data that it is based on")
+            .answers::<Explanation>(200, "The reason, with the data that it is based on")
             .problems(&[Code::UnknownJob, Code::ArchiveDamaged, Code::HistoryUnavailable]),
     ]
 }

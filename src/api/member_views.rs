@@ -17,8 +17,9 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Context;
-use super::member_body::{MemberBody, StorageBody, members};
+use super::member_body::members;
 use super::question::Question;
+use ciro_bodies::cluster::{MemberBody, StorageBody};
 
 /// Time for an answer, beside the round trip.
 const LIMIT: Duration = Duration::from_millis(50);
@@ -50,7 +51,7 @@ impl View {
             id: status.node,
             api_url: context.info.api_url.clone(),
             addresses: super::own_addresses::of(context).addresses,
-            storage: context.client.storage().into(),
+            storage: crate::member_body::storage(context.client.storage()),
             round_trips_us: connected.filter_map(|it| Some((it.id.to_string(), context.mesh.rtt_us(it.id)?))).collect(),
             members: members(&status),
         }

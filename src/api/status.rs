@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 
 use ciro_base::clock;
+use ciro_bodies::cluster::{FinishedBody, StatusBody};
 use ciro_consensus as consensus;
 use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{JobState, State};
-use serde::Serialize;
-use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::Api;
-use super::currency_body::CurrencyBody;
-use super::member_body::{MemberBody, members};
+use super::member_body::members;
 use super::member_views;
 use super::problem::Problem;
 use super::request::Request;
 use super::respond;
 use super::route::Route;
 use crate::access::Need;
+use ciro_bodies::cluster::MemberBody;
+use ciro_bodies::currency::CurrencyBody;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -33,71 +33,15 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = Status)]
-struct StatusBody {
-    node_id: String,
-    version: String,
-    environment: String,
-    #[schema(pattern = "^(leader|follower|candidate|learner)$")]
-    role: &'static str,
-    term: u64,
-    leader_id: Option<String>,
-    applied_index: u64,
-    committed_index: u64,
-    /// Rolling hash of the state at `applied_index`: equal on all nodes at the same index.
-    state_hash: String,
-    members: Vec<MemberBody>,
-    /// Number of stored jobs by state, in memory and in the archive.
-    jobs: BTreeMap<&'static str, u64>,
-    finished_jobs: FinishedBody,
-    /// Number of workers by state.
-    workers: BTreeMap<&'static str, u64>,
-    /// Number of jobs that were ever accepted, including removed ones.
-    jobs_submitted_total: u64,
-    /// Number of the newest event.
-    journal_seq: u64,
-    /// The last event that was delivered to `kafka` and to `chain`. A sink that was never used or was given up is
-    /// missing.
-    journal_cursors: BTreeMap<&'static str, u64>,
-    /// Milliseconds since this node heard from a leader; null if it never did.
-    staleness_ms: Option<u64>,
-    ready: bool,
-    #[schema(format = DateTime)]
-    started_at: String,
-    uptime_secs: u64,
-    /// The token in which jobs are paid. Null without a chain, and below feature level 4.
-    currency: Option<CurrencyBody>,
-    /// The currency that the operator has named. It labels amounts while `currency` is null.
-    unit: Option<CurrencyBody>,
-}
-
-/// Where finished jobs are stored.
-#[derive(Serialize, ToSchema)]
-#[schema(as = FinishedJobs)]
-struct FinishedBody {
-    in_memory: u64,
-    archived: u64,
-    /// Number of jobs that retention has removed so far.
-    removed_total: u64,
-    segments: u64,
-    /// Size of the archive's segments.
-    bytes: u64,
-    /// Number of segments that are missing or damaged on this node.
-    segments_missing: u64,
-}
-
-impl FinishedBody {
-    fn of(state: &State, view: consensus::ArchiveView) -> Self {
-        let archive = state.archive();
-        Self {
-            in_memory: state.hot_jobs() as u64,
-            archived: archive.jobs(),
-            removed_total: archive.removed_total(),
-            segments: archive.segment_count() as u64,
-            bytes: archive.bytes(),
-            segments_missing: view.missing,
-        }
+fn finished(state: &State, view: consensus::ArchiveView) -> FinishedBody {
+    let archive = state.archive();
+    FinishedBody {
+        in_memory: state.hot_jobs() as u64,
+        archived: archive.jobs(),
+        removed_total: archive.removed_total(),
+        segments: archive.segment_count() as u64,
+        bytes: archive.bytes(),
+        segments_missing: view.missing,
     }
 }
 
@@ -118,13 +62,14 @@ pub fn worker_counts(state: &State) -> BTreeMap<&'static str, u64> {
 }
 
 async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
+    let owned = |counts: BTreeMap<&str, u64>| counts.into_iter().map(|(name, it)| (name.to_owned(), it)).collect();
     let (status, archive) = (api.client().status(), api.client().archive());
     let (info, urls) = (&api.context.info, member_views::api_urls(&api.context));
     let body = api.client().read(|state| StatusBody {
         node_id: status.node.to_string(),
         version: info.version.clone(),
         environment: info.environment.clone(),
-        role: status.role.as_str(),
+        role: status.role.as_str().to_owned(),
         term: status.term,
         leader_id: status.leader.map(|leader| leader.to_string()),
         applied_index: state.applied(),
@@ -134,12 +79,12 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
             .into_iter()
             .map(|it| MemberBody { api_url: urls.get(&it.id).cloned(), ..it })
             .collect(),
-        jobs: job_counts(state),
-        finished_jobs: FinishedBody::of(state, archive),
-        workers: worker_counts(state),
+        jobs: owned(job_counts(state)),
+        finished_jobs: finished(state, archive),
+        workers: owned(worker_counts(state)),
         jobs_submitted_total: state.submitted_total(),
         journal_seq: state.journal().last_seq(),
-        journal_cursors: state.journal().cursors().map(|(sink, cursor)| (sink.as_str(), cursor)).collect(),
+        journal_cursors: state.journal().cursors().map(|(sink, at)| (sink.as_str().to_owned(), at)).collect(),
         staleness_ms: status.staleness_ms,
         ready: status.ready,
         currency: state.currency().map(CurrencyBody::of),

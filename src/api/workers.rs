@@ -7,8 +7,9 @@ mod reputation;
 
 use ciro_base::clock;
 use ciro_base::soft_state::LastHeartbeat;
+use ciro_bodies::worker::{CapabilitiesBody, LocationBody, UnavailableBody, WorkerBody};
 use ciro_domain::access::Right;
-use ciro_domain::workers::worker::{Capabilities, Liveness, Location, Tee, WorkerState};
+use ciro_domain::workers::worker::{Liveness, WorkerState};
 use ciro_domain::workers::worker_health::HealthProblem;
 use ciro_domain::{Command, State, Worker, WorkerId};
 use serde::Serialize;
@@ -20,13 +21,13 @@ use self::registration::Registration;
 use self::reputation::ReputationBody;
 use super::decode;
 use super::fair_shares::machines::Machine;
-use super::jobs::inputs::ResourcesBody;
 use super::pagination::{self, Page, after};
 use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
 use super::{Api, json_format, respond};
+use ciro_bodies::inputs::ResourcesBody;
 
 /// Maximum size of a registration in bytes.
 const BODY_MAX: usize = 256 << 10;
@@ -98,168 +99,40 @@ pub fn routes() -> Vec<Route> {
 }
 
 #[derive(Serialize, ToSchema)]
-#[schema(as = Worker)]
-struct WorkerBody {
-    /// The worker's peer id.
-    id: String,
-    #[schema(pattern = "^(online|busy|draining|unhealthy|offline|banned)$")]
-    state: &'static str,
-    /// Whether an administrator trusts the worker. Otherwise its capabilities are only claims.
-    trusted: bool,
-    /// Whether an operator has blocked the worker. Its state is then banned.
-    blocked: bool,
-    capabilities: CapabilitiesBody,
-    location: LocationBody,
-    #[schema(minimum = 0, maximum = 1000)]
-    reputation: u32,
-    /// From 0 to 1, according to the last heartbeat; null if this node received none.
-    load: Option<f64>,
-    jobs_running: usize,
-    max_parallel_jobs: u32,
-    /// The resources that no job has reserved.
-    free: ResourcesBody,
-    /// The GPUs that a job could get now. A worker that is offline, paused or without a free slot has none.
-    free_gpus: u32,
-    #[schema(format = DateTime)]
-    registered_at: String,
-    /// When this node received the last heartbeat; null if never.
-    #[schema(format = DateTime)]
-    last_heartbeat_at: Option<String>,
-    /// The owner's label, which need not be unique.
-    name: Option<String>,
-    version: String,
-    /// The account on chain that is paid, as signed by the worker; null if it named none.
-    payout_address: Option<String>,
-    /// The job types that the worker does not bid for at the moment, according to its last heartbeat.
-    unavailable: Vec<UnavailableBody>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = UnavailableType)]
-struct UnavailableBody {
-    r#type: String,
-    /// not_ready: the type's server or container engine is not ready. paused: its jobs fail on this worker.
-    #[schema(pattern = "^(not_ready|paused)$")]
-    reason: &'static str,
-    detail: String,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = Capabilities)]
-struct CapabilitiesBody {
-    cpu_cores: u32,
-    ram_gb: f64,
-    gpu_count: u32,
-    gpu_model: String,
-    gpu_memory_gb: f64,
-    storage_gb: u64,
-    network_bandwidth_mbps: u64,
-    job_types: Vec<String>,
-    frameworks: Vec<String>,
-    accelerators: Vec<String>,
-    /// URI schemes from which the worker downloads inputs.
-    input_schemes: Vec<String>,
-    max_parallel_jobs: u32,
-    /// Short jobs that the worker may hold beyond `max_parallel_jobs`. They count in `jobs_running`.
-    waiting_slots: u32,
-    cuda_compute_capability: String,
-    /// The newest CUDA version that the driver supports; null if the worker declares none.
-    cuda_version: Option<String>,
-    tee: &'static str,
-    /// Parts of the protocol that the worker supports beyond the first release. Empty below feature level 3.
-    features: Vec<String>,
-
-    /// As images name it, such as amd64 or arm64. Null for older workers.
-    architecture: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = Location)]
-struct LocationBody {
-    region: String,
-    country: String,
-    latitude: Option<f64>,
-    longitude: Option<f64>,
-}
-
-#[derive(Serialize, ToSchema)]
 struct WorkerList {
     workers: Vec<WorkerBody>,
     next_cursor: Option<String>,
     applied_index: u64,
 }
 
-impl WorkerBody {
-    fn of(state: &State, worker: &Worker, heard: Option<LastHeartbeat>) -> Self {
-        let machine = Machine::new(worker, state.worker_state(worker), state.free_resources(worker), heard.as_ref());
-        let unavailable = heard.iter().flat_map(|heard| &heard.unavailable);
-        Self {
-            unavailable: unavailable
-                .map(|it| UnavailableBody { r#type: it.kind.clone(), reason: it.reason(), detail: it.detail.clone() })
-                .collect(),
-            id: worker.id.to_string(),
-            state: state.worker_state(worker).as_str(),
-            trusted: worker.standing.is_trusted,
-            blocked: worker.standing.is_blocked,
-            capabilities: CapabilitiesBody::of(&worker.capabilities),
-            location: LocationBody::of(&worker.location),
-            reputation: worker.reputation,
-            load: heard.as_ref().map(|heard| json_format::fraction(heard.load_permille)),
-            jobs_running: state.jobs_of(worker.id).map_or(0, std::collections::BTreeSet::len),
-            max_parallel_jobs: worker.capabilities.max_parallel_jobs,
-            free: ResourcesBody::of(state.free_resources(worker)),
-            free_gpus: machine.free.gpus,
-            registered_at: json_format::time(worker.registered_at),
-            last_heartbeat_at: heard.map(|heard| json_format::time(heard.at)),
-            version: worker.version.clone(),
-            name: worker.capabilities.name().map(str::to_owned),
-            payout_address: worker.capabilities.payout_address.map(|address| address.to_string()),
-        }
-    }
-}
-
-impl CapabilitiesBody {
-    fn of(has: &Capabilities) -> Self {
-        Self {
-            cpu_cores: has.cpu_cores,
-            ram_gb: json_format::gb(has.ram_mb),
-            gpu_count: has.gpu_count,
-            gpu_model: has.gpu_model.clone(),
-            gpu_memory_gb: json_format::gb(has.gpu_memory_mb),
-            storage_gb: has.storage_gb,
-            network_bandwidth_mbps: has.network_bandwidth_mbps,
-            job_types: has.job_types.clone(),
-            frameworks: has.frameworks.clone(),
-            accelerators: has.accelerators.clone(),
-            input_schemes: has.input_schemes.clone(),
-            max_parallel_jobs: has.max_parallel_jobs,
-            waiting_slots: has.waiting_slots(),
-            cuda_compute_capability: has.cuda_compute_capability.clone(),
-            cuda_version: has.cuda_version().map(|version| version.to_string()),
-            tee: match has.tee {
-                Tee::None => "none",
-                Tee::Cpu => "cpu",
-                Tee::Full => "full",
-            },
-            features: has.features().to_vec(),
-            architecture: has
-                .features()
-                .iter()
-                .find_map(|it| it.strip_prefix(ciro_domain::jobs::container::ARCHITECTURE))
-                .map(str::to_owned),
-        }
-    }
-}
-
-impl LocationBody {
-    fn of(location: &Location) -> Self {
-        let degrees = |micro: i32| f64::from(micro) / 1_000_000.0;
-        Self {
-            region: location.region.clone(),
-            country: location.country.clone(),
-            latitude: location.latitude_e6.map(degrees),
-            longitude: location.longitude_e6.map(degrees),
-        }
+fn body(state: &State, worker: &Worker, heard: Option<LastHeartbeat>) -> WorkerBody {
+    let machine = Machine::new(worker, state.worker_state(worker), state.free_resources(worker), heard.as_ref());
+    let unavailable = heard.iter().flat_map(|heard| &heard.unavailable);
+    WorkerBody {
+        unavailable: unavailable
+            .map(|it| UnavailableBody {
+                r#type: it.kind.clone(),
+                reason: it.reason().to_owned(),
+                detail: it.detail.clone(),
+            })
+            .collect(),
+        id: worker.id.to_string(),
+        state: state.worker_state(worker).as_str().to_owned(),
+        trusted: worker.standing.is_trusted,
+        blocked: worker.standing.is_blocked,
+        capabilities: CapabilitiesBody::of(&worker.capabilities),
+        location: LocationBody::of(&worker.location),
+        reputation: worker.reputation,
+        load: heard.as_ref().map(|heard| json_format::fraction(heard.load_permille)),
+        jobs_running: state.jobs_of(worker.id).map_or(0, std::collections::BTreeSet::len),
+        max_parallel_jobs: worker.capabilities.max_parallel_jobs,
+        free: Some(ResourcesBody::of(state.free_resources(worker))),
+        free_gpus: Some(machine.free.gpus),
+        registered_at: json_format::time(worker.registered_at),
+        last_heartbeat_at: heard.map(|heard| json_format::time(heard.at)),
+        version: worker.version.clone(),
+        name: worker.capabilities.name().map(str::to_owned),
+        payout_address: worker.capabilities.payout_address.map(|address| address.to_string()),
     }
 }
 
@@ -296,7 +169,7 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     workers.sort_by_key(|(place, _)| *place);
     let mut page = Page::of(&request);
     for (place, worker) in workers {
-        if !page.push(place, || WorkerBody::of(&view, worker, api.context.heartbeats.get(worker.id))) {
+        if !page.push(place, || body(&view, worker, api.context.heartbeats.get(worker.id))) {
             break;
         }
     }
@@ -336,9 +209,7 @@ async fn write(api: &Api, command: Command) -> Result<(), Problem> {
 
 fn body_of(api: &Api, id: WorkerId) -> Result<WorkerBody, Problem> {
     let heard = api.context.heartbeats.get(id);
-    api.client()
-        .read(|state| state.worker(id).map(|worker| WorkerBody::of(state, worker, heard)))
-        .ok_or_else(|| unknown(id))
+    api.client().read(|state| state.worker(id).map(|worker| body(state, worker, heard))).ok_or_else(|| unknown(id))
 }
 
 fn unknown(id: WorkerId) -> Problem {

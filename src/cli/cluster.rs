@@ -10,12 +10,14 @@ pub(crate) mod share;
 pub(crate) mod status;
 pub(crate) mod worker;
 
+use ciro_bodies::cluster::ClusterBody;
 use serde_json::{Value, json};
 
 use super::error::{Failure, Kind};
 use super::{Remote, idle};
 use crate::connection::client::{Call, Client};
 use crate::connection::pages::pages;
+use crate::connection::typed::Typed;
 use crate::terminal::output;
 
 const PEERS: &[(&str, &str)] = &[
@@ -120,12 +122,12 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 }
 
 async fn levels(client: &Client, remote: &Remote) -> Result<(), Failure> {
-    let cluster = client.call(&Call::get("/cluster")).await?.body;
+    let cluster: Typed<ClusterBody> = client.read(&Call::get("/cluster")).await?;
     if remote.json {
-        return output::json(&json!({ "feature_level": cluster["feature_level"], "members": cluster["members"] }));
+        return output::json(&json!({ "feature_level": cluster.feature_level, "members": cluster.raw["members"] }));
     }
-    output::line(&format!("feature level {}", cluster["feature_level"]))?;
-    output::list(cluster["members"].as_array().map_or(&[][..], Vec::as_slice), LEVELS)
+    output::line(&format!("feature level {}", cluster.feature_level))?;
+    output::list_of(&cluster.members, LEVELS)
 }
 
 async fn views(client: &Client, remote: &Remote) -> Result<(), Failure> {

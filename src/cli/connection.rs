@@ -15,3 +15,4 @@ pub(crate) mod node_url;
 pub(crate) mod pages;
 pub(crate) mod pasted;
 pub(crate) mod tls;
+pub(crate) mod typed;

@@ -28,6 +28,8 @@ pub struct Failure {
     pub kind: Kind,
     pub message: String,
     pub hint: Option<String>,
+    /// The code of a node's problem.
+    pub problem_code: Option<String>,
     /// The reader of the output has closed it, so nothing is printed.
     pub silent: bool,
     /// The request may have had its effect in spite of the error.
@@ -36,7 +38,7 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(kind: Kind, message: impl Into<String>) -> Self {
-        Self { kind, message: message.into(), hint: None, silent: false, doubtful: false }
+        Self { kind, message: message.into(), hint: None, problem_code: None, silent: false, doubtful: false }
     }
 
     pub fn usage(message: impl Into<String>) -> Self {
@@ -55,6 +57,12 @@ impl Failure {
         self
     }
 
+    /// Adds the code of a problem, which the message then ends with.
+    #[must_use]
+    pub fn with_code(self, code: &str) -> Self {
+        Self { message: format!("{} ({code})", self.message), problem_code: Some(code.to_owned()), ..self }
+    }
+
     /// Whether a node refused a request because of its size.
     pub fn is_too_large(&self) -> bool {
         self.kind == Kind::Refused && (self.has_code("payload_too_large") || self.has_code("body_too_large"))
@@ -62,7 +70,7 @@ impl Failure {
 
     /// Whether this is a node's problem with that code.
     pub fn has_code(&self, code: &str) -> bool {
-        self.message.ends_with(&format!("({code})"))
+        self.problem_code.as_deref() == Some(code)
     }
 
     /// `context`, followed by the error and all its sources.
@@ -73,7 +81,8 @@ impl Failure {
     /// A problem document from a node. Its text is shown without control characters.
     pub fn problem(status: u16, body: &Value) -> Self {
         if status == 413 && body["code"].is_null() {
-            return Self::new(Kind::Refused, "a proxy refuses a request of this size (body_too_large)")
+            return Self::new(Kind::Refused, "a proxy refuses a request of this size")
+                .with_code("body_too_large")
                 .hint("raise its limit: in nginx, client_max_body_size");
         }
 
@@ -89,9 +98,6 @@ impl Failure {
                 .map_or_else(|| format!("{flag}: {message}"), |rest| format!("{flag}{rest}"));
             hint = hint.filter(|hint| !hint.contains("/docs"));
         }
-        if let Some(code) = text("code") {
-            message += &format!(" ({code})");
-        }
         let kind = match status {
             400..=499 => Kind::Refused,
             502..=504 => Kind::Unreachable,
@@ -99,7 +105,8 @@ impl Failure {
         };
         // A node that failed, or a proxy, may have forwarded the request before.
         let doubtful = text("code").as_deref() == Some("outcome_unknown") || matches!(status, 500 | 502 | 504);
-        Self { kind, message, hint, silent: false, doubtful }
+        let failure = Self { hint, doubtful, ..Self::new(kind, message) };
+        text("code").iter().fold(failure, |failure, code| failure.with_code(code))
     }
 
     pub fn code(&self) -> u8 {
@@ -171,6 +178,14 @@ mod tests {
     #[test]
     fn text_from_nodes_can_not_control_the_terminal() {
         assert_eq!(Failure::problem(404, &json!({"detail": "a\u{1b}[2Jb"})).message, "ab");
+    }
+
+    #[test]
+    fn only_the_code_of_a_problem_counts_and_not_its_text() {
+        assert!(Failure::problem(404, &json!({"detail": "x", "code": "unknown_job"})).has_code("unknown_job"));
+        assert!(
+            !Failure::problem(404, &json!({"detail": "no job has the name (unknown_job)"})).has_code("unknown_job")
+        );
     }
 
     #[test]

@@ -60,6 +60,7 @@ use self::rights::Terms;
 use super::error::{Failure, Kind, cannot};
 use super::submit::{self, Prepared, Script};
 use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::jobs::download::{self, Wanted};
 use crate::jobs::logs::{Log, Style};
 use crate::jobs::{groups, wait};
@@ -101,7 +102,7 @@ async fn run(options: &Options, line: &Line, umask: u32) -> Result<u8, Failure> 
     // Until now a signal ends the process. From now on it waits for the job's id.
     let mut signals = Signals::new()?;
     let job = prepared.send(&client).await?;
-    let id = output::cell(&job["id"]);
+    let id = job.id();
     let ended = tokio::select! {
         ended = finish(&client, &id, &job) => ended,
         never = wait::say_why_it_waits(&client, Some(&id)) => match never {},
@@ -152,13 +153,13 @@ fn variables_of(spec: &Map<String, Value>) -> Vec<String> {
 }
 
 /// Shows standard error, waits for the job, and unpacks its result below a temporary directory.
-async fn finish(client: &Client, id: &str, job: &Value) -> Result<tempfile::TempDir, Failure> {
+async fn finish(client: &Client, id: &str, job: &Job) -> Result<tempfile::TempDir, Failure> {
     let log =
         Log { client, id, stream: Some("stderr"), merges: false, tail: None, follow: true, style: Style::Messages };
     if let Some(failure) = log.show_from(1).await.err().filter(|failure| !failure.has_code("unknown_attempt")) {
         say(&format!("ciro-sh: warning: standard error is not shown: {}", failure.message));
     }
-    let ended = async || wait::wait(client, id, job["submitted_index"].as_u64(), wait::Limit::none()).await;
+    let ended = async || wait::wait(client, id, Some(job.submitted_index), wait::Limit::none()).await;
     wait::judge(&[outlast_outage(id, ended).await?])?;
     let result = outlast_outage(id, async || download::read_result(client, id).await).await?;
     let directory = tempfile::tempdir().map_err(upload::no_temporary)?;
@@ -170,7 +171,7 @@ async fn finish(client: &Client, id: &str, job: &Value) -> Result<tempfile::Temp
 }
 
 /// No later command could write the files of the line, and its job is paid all the same.
-async fn outlast_outage(id: &str, step: impl AsyncFn() -> Result<Value, Failure>) -> Result<Value, Failure> {
+async fn outlast_outage<T>(id: &str, step: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
     static NOTICE: Once = Once::new();
     loop {
         match step().await {

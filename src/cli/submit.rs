@@ -32,6 +32,7 @@ use self::submission_log::SubmissionLog;
 use super::Remote;
 use super::error::Failure;
 use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::jobs::awaited_end::AwaitedEnd;
 use crate::jobs::wait;
 use crate::terminal::output;
@@ -408,7 +409,7 @@ pub(super) async fn one(
     wants_directory: bool,
     end: &AwaitedEnd,
     client: &Client,
-) -> Result<Value, Failure> {
+) -> Result<Job, Failure> {
     let mut spec = args.spec(args.earlier(client).await?)?;
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());

@@ -47,12 +47,12 @@ pub fn check(dto: Option<EscalationDto>, max_price: Option<Price>) -> Result<Opt
     Ok(Some(escalation))
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = PriceEscalation)]
 pub struct EscalationBody {
-    start: String,
-    step: String,
-    every_secs: u32,
+    pub start: String,
+    pub step: String,
+    pub every_secs: u32,
 }
 
 impl EscalationBody {

@@ -15,7 +15,7 @@ use super::{FieldError, integer, invalid};
 #[schema(as = Stage)]
 pub struct StageDto {
     #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$")]
-    tag: String,
+    pub tag: String,
     /// As in `GET /batches`; 0 for a batch that was never updated.
     #[schema(value_type = u64, minimum = 0, maximum = 9007199254740991_u64)]
     revision: Int,

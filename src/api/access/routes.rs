@@ -10,6 +10,7 @@ mod removal;
 mod tokens;
 mod trust;
 
+use ciro_bodies::access::Me;
 use ciro_domain::access::{AccessCommand, Accounts, Identity, KafkaRights, Right, Rights};
 use ciro_domain::{Command, State};
 use serde::{Deserialize, Serialize};
@@ -53,28 +54,6 @@ fn settings() -> Vec<Route> {
             .answers::<AccessBody>(200, "The new settings")
             .write(),
     ]
-}
-
-/// The caller, as this node knows it.
-#[derive(Serialize, ToSchema)]
-struct Me {
-    /// The id of the token; null without one.
-    token: Option<String>,
-    name: Option<String>,
-    /// The client that the caller's jobs belong to.
-    client: Option<String>,
-    /// The caller's rights. A right that another one includes is left out.
-    rights: Vec<&'static str>,
-    /// On-chain accounts that the caller's jobs may name as their payer; `["any"]`: all.
-    accounts: Vec<String>,
-    #[schema(format = DateTime)]
-    expires_at: Option<String>,
-    /// Whether the client's balance pays for the token's jobs.
-    prepaid: bool,
-    /// Set if the token expires soon.
-    warning: Option<String>,
-    /// Whether the cluster requires a token.
-    required: bool,
 }
 
 #[derive(Serialize, ToSchema)]

@@ -15,8 +15,8 @@ use crate::jobs::read::{unknown, with_job};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::settlement::{SettlementBody, StageBody};
 use crate::{Api, respond};
+use ciro_bodies::settlement::{SettlementBody, StageBody};
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -1,5 +1,6 @@
 //! The routes with which an administrator sets limits, and decides whether clients see each other's holdings.
 
+use ciro_bodies::shares::LimitInForce;
 use ciro_domain::Command;
 use ciro_domain::access::{AccessCommand, ClientId};
 use ciro_domain::basics::feature_level::{RUNS, needs};
@@ -10,12 +11,12 @@ use serde_json::Value;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::clients::LimitBody;
 use crate::access::{Need, name};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, decode, respond};
+use ciro_bodies::shares::LimitBody;
 
 const BODY_MAX: usize = 8 << 10;
 
@@ -75,13 +76,6 @@ struct Whose {
 struct Visibility {
     /// Whether every client sees the names, holdings and limits of the others. Their jobs stay private.
     public: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-struct LimitInForce {
-    /// Null for the default.
-    client: Option<String>,
-    limit: LimitBody,
 }
 
 async fn set(api: Api, request: Request) -> Result<Response, Problem> {

@@ -5,37 +5,14 @@
 use std::cmp::Reverse;
 
 use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
+use ciro_bodies::shares::{MachineBody, Usage};
 use ciro_domain::jobs::resources::Resources;
 use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{State, Worker};
-use serde::Serialize;
-use utoipa::ToSchema;
 
-use crate::jobs::inputs::ResourcesBody;
+use ciro_bodies::inputs::ResourcesBody;
 
 const LISTED_MAX: usize = 100;
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = ResourceUsage)]
-pub struct Usage {
-    total: ResourcesBody,
-    /// The part that jobs have reserved.
-    held: ResourcesBody,
-    /// The part that a job could get now. A worker has none unless its state is online.
-    free: ResourcesBody,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = WorkerUsage)]
-pub struct MachineBody {
-    id: String,
-    name: Option<String>,
-    /// As in `GET /workers`, except for a worker that takes none of its job types now: that is paused or not_ready.
-    #[schema(pattern = "^(online|busy|paused|not_ready|draining|unhealthy|offline|banned)$")]
-    state: &'static str,
-    gpu_model: String,
-    usage: Usage,
-}
 
 pub struct Machines {
     pub sum: Usage,
@@ -98,7 +75,7 @@ impl<'a> Machine<'a> {
         MachineBody {
             id: self.worker.id.to_string(),
             name: self.worker.capabilities.name().map(str::to_owned),
-            state: self.state,
+            state: self.state.to_owned(),
             gpu_model: self.worker.capabilities.gpu_model.clone(),
             usage: Usage { total, held, free },
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ciro_bodies::files::FileBody;
 use ciro_domain::access::ClientId;
 use ciro_domain::files::{File, FileKey, Kind, Owner};
 use ciro_domain::jobs::job::Source;
@@ -33,28 +34,6 @@ struct FileList {
     max_file_bytes: u64,
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = File)]
-struct FileBody {
-    sha256: String,
-    /// In bytes.
-    size: u64,
-    #[schema(pattern = "^(upload|output)$")]
-    kind: &'static str,
-    /// 16 hex digits. All zeros: callers without a token, and Kafka.
-    owner: String,
-    /// The owner's name, as long as it has a token.
-    client: Option<String>,
-    #[schema(pattern = "^(nodes|bucket)$")]
-    place: &'static str,
-    /// Whether an unfinished job needs it, so that it stays.
-    in_use: bool,
-    /// Whether it is removed early if the store is full.
-    spare: bool,
-    #[schema(format = DateTime)]
-    expires_at: String,
-}
-
 pub fn route() -> Route {
     Route::get(Need::SeeJobs, "/files", "List stored files, by owner and digest", list)
         .params(pagination::params(&[CURSOR]))
@@ -74,7 +53,7 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     let (clients, mut page) = (clients.collect(), Page::<_, CURSOR>::of(&request));
     for (key, file) in entries.filter(|(_, file)| file.kind.is_visible()) {
         let bytes = std::array::from_fn(|at| if at < 8 { key.owner.0[at] } else { key.sha256.0[at - 8] });
-        if !page.push(bytes, || FileBody::of(&state, &clients, key, file)) {
+        if !page.push(bytes, || body(&state, &clients, key, file)) {
             break;
         }
     }
@@ -91,18 +70,16 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     })
 }
 
-impl FileBody {
-    fn of(state: &State, clients: &BTreeMap<Owner, &str>, key: FileKey, file: File) -> Self {
-        Self {
-            sha256: key.sha256.to_string(),
-            size: file.size,
-            kind: if file.kind == Kind::Upload { "upload" } else { "output" },
-            owner: hex::encode(key.owner.0),
-            client: clients.get(&key.owner).map(|name| (*name).to_owned()),
-            place: if state.files().is_in_bucket(key) { "bucket" } else { "nodes" },
-            in_use: state.holds_file(&key),
-            spare: state.is_spare(&file),
-            expires_at: json_format::time(file.used_at.after_ms(state.files().quotas().keep_ms)),
-        }
+fn body(state: &State, clients: &BTreeMap<Owner, &str>, key: FileKey, file: File) -> FileBody {
+    FileBody {
+        sha256: key.sha256.to_string(),
+        size: file.size,
+        kind: if file.kind == Kind::Upload { "upload".to_owned() } else { "output".to_owned() },
+        owner: hex::encode(key.owner.0),
+        client: clients.get(&key.owner).map(|name| (*name).to_owned()),
+        place: if state.files().is_in_bucket(key) { "bucket".to_owned() } else { "nodes".to_owned() },
+        in_use: state.holds_file(&key),
+        spare: state.is_spare(&file),
+        expires_at: json_format::time(file.used_at.after_ms(state.files().quotas().keep_ms)),
     }
 }

@@ -1,10 +1,9 @@
 //! `POST /files/{sha256}/verify`: every member reads its whole copy of a file, and repairs it.
 
+use ciro_bodies::files::{Copies, CopyBody};
 use ciro_domain::access::Right;
 use ciro_domain::files::{FileError, FileKey, FileRef, Place};
 use ciro_files::{CopyState, Error};
-use serde::Serialize;
-use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::{entry, key, named_owner, owner_param};
@@ -13,25 +12,6 @@ use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = FileCopies)]
-struct Copies {
-    sha256: String,
-    /// False while a copy is being checked: repeat the request with begin=false.
-    done: bool,
-    copies: Vec<CopyBody>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = FileCopy)]
-struct CopyBody {
-    /// A member's id, `bucket`, or `parts` for a split checkpoint. Of the last two, only the existence is checked.
-    holder: String,
-    /// missing: the member cannot get an intact copy now. unknown: it does not answer, or runs an earlier release.
-    #[schema(pattern = "^(intact|repaired|checking|missing|lost|unknown)$")]
-    state: &'static str,
-}
 
 pub fn route() -> Route {
     Route::post(Right::Operate, "/files/{sha256}/verify", "Check and repair all copies of a file", verify)
@@ -58,6 +38,7 @@ async fn verify(api: Api, request: Request) -> Result<Response, Problem> {
         vec![(if file.place == Place::Parts { "parts" } else { "bucket" }.to_owned(), state)]
     };
     let done = states.iter().all(|(_, state)| *state != CopyState::Checking);
-    let copies = states.into_iter().map(|(holder, state)| CopyBody { holder, state: state.as_str() }).collect();
+    let copies =
+        states.into_iter().map(|(holder, state)| CopyBody { holder, state: state.as_str().to_owned() }).collect();
     respond::json(&Copies { sha256: key.sha256.to_string(), done, copies })
 }

@@ -1,8 +1,7 @@
 //! `GET /history/coverage`: since when lists of finished jobs are complete, so that a client can judge its sums.
 
+use ciro_bodies::batches::Coverage;
 use ciro_domain::{State, Timestamp};
-use serde::Serialize;
-use utoipa::ToSchema;
 use warp::reply::Response;
 
 use crate::access::Need;
@@ -15,21 +14,6 @@ pub fn route() -> Route {
     Route::get(Need::SeeJobs, "/history/coverage", "Get since when finished jobs are kept", get)
         .follows_session()
         .answers::<Coverage>(200, "For the nodes, and for the history")
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = HistoryCoverage)]
-struct Coverage {
-    /// The nodes lack jobs that ended before this time, by retention or a lost segment. Null if they lack none.
-    #[schema(format = DateTime)]
-    on_nodes_since: Option<String>,
-    /// Whether `GET /jobs?order=ended` can add removed jobs from the history now.
-    uses_history: bool,
-    /// Even that list may lack jobs that ended before this time. Null if it lacks none.
-    #[schema(format = DateTime)]
-    complete_since: Option<String>,
-    /// Whether jobs are missing because no reachable member has their segment of the archive. They may come back.
-    has_lost_segment: bool,
 }
 
 /// `None` if the history lacks none of the `removed` jobs. `on_nodes` is the oldest end that the nodes have.

@@ -8,10 +8,10 @@
 use ciro_consensus as consensus;
 use ciro_domain::{JobId, JobState, State};
 
-use super::body::JobBody;
 use super::filter::Filter;
 use crate::pagination::Page;
 use crate::problem::Problem;
+use ciro_bodies::job::JobBody;
 
 /// Archived jobs read for one page.
 const READS_MAX: usize = 2_000;

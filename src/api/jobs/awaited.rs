@@ -24,14 +24,14 @@ use warp::Reply as _;
 use warp::http::{HeaderValue, header};
 use warp::reply::Response;
 
-use super::body::JobBody;
 use super::read::{WAIT_DEFAULT_SECS, WAIT_MAX_SECS, read_job, wait_terminal};
-use super::result_body::ResultBody;
 use crate::access::Authorized;
 use crate::problem::{self, Code, Problem};
 use crate::request::Request;
 use crate::route::{Header, Route};
 use crate::{Api, session};
+use ciro_bodies::job::JobBody;
+use ciro_bodies::job_result::ResultBody;
 
 const MEDIA_TYPE: &str = "application/x-ndjson";
 

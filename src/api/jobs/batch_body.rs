@@ -4,8 +4,8 @@ use ciro_domain::JobId;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::body::JobBody;
 use crate::problem::{self, Problem};
+use ciro_bodies::job::JobBody;
 
 /// The answers to the items of a batch, in the same order.
 #[derive(Serialize, ToSchema)]

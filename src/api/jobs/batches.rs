@@ -3,18 +3,18 @@
 
 use std::collections::BTreeSet;
 
+use ciro_bodies::batches::{ListBody, Lists};
 use ciro_consensus as consensus;
 use ciro_domain::basics::feature_level::LEVEL_7;
-use ciro_domain::jobs::batches::{self, BatchCommand, BatchKey, Entry, FORMER_MAX, List};
+use ciro_domain::jobs::batches::{self, BatchCommand, BatchKey, Entry, FORMER_MAX, List, Outdating};
 use ciro_domain::jobs::job::Source;
-use ciro_domain::{Command, JobId, State};
+use ciro_domain::{Command, JobId, JobState, State};
 use ciro_submission::stages::{self, StageDto};
 use ciro_submission::{JOB_NAME_MAX, RAISE_LEVEL, invalid};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::body::client_name;
 use super::submit::{commit, parsed};
 use crate::access::Need;
 use crate::params::{Kind, Param};
@@ -22,6 +22,7 @@ use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, Limits, decode, json_format, respond};
+use ciro_bodies::job::client_name;
 
 /// Missing members that an answer names.
 const NAMED_MAX: usize = 20;
@@ -48,32 +49,6 @@ pub(super) fn routes(limits: &Limits) -> [Route; 3] {
             .write()
             .problems(&refusals),
     ]
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = BatchLists)]
-struct Lists {
-    batches: Vec<ListBody>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = BatchList)]
-struct ListBody {
-    client: Option<String>,
-    /// Whether the batch is the caller's.
-    is_own: bool,
-    /// The log index at which the last update finished; 0 during the first one.
-    revision: u64,
-    #[schema(format = DateTime)]
-    updated_at: String,
-    /// An update still runs, or was interrupted.
-    is_unfinished: bool,
-    members: usize,
-    /// The members that retention has removed, and the first 20 of their names.
-    missing: usize,
-    missing_names: Vec<String>,
-    /// The names that only former members had; at most 10000.
-    former_names: Vec<String>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -213,4 +188,9 @@ async fn change(api: &Api, key: &BatchKey, commands: Vec<BatchCommand>) -> Resul
     }
     let revision = api.client().read(|state| Some(state.batches().list(key.source(), &key.tag)?.revision));
     respond::json(&Revision { revision: revision.unwrap_or_default() })
+}
+
+pub(super) fn outdating(client: &consensus::Handle) -> Outdating {
+    let client = client.clone();
+    Outdating::new(move |id| client.archived_state(id) == Some(JobState::Completed))
 }

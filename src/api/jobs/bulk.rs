@@ -1,9 +1,10 @@
 //! `POST /jobs/cancel` and `POST /jobs/retry`: one change to the jobs that are named, or that match a filter.
 
 use ciro_base::clock;
+use ciro_bodies::batches::Changed;
 use ciro_domain::access::Right;
 use ciro_domain::{Command, Job, JobId, State};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
@@ -58,19 +59,6 @@ pub(super) fn routes() -> Vec<Route> {
 struct Named {
     /// Only jobs with these ids.
     ids: Option<Vec<String>>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = JobsChanged)]
-struct Changed {
-    /// The jobs after the cursor to which the change applies.
-    matched: usize,
-    changed: usize,
-    /// The jobs that ended meanwhile, or were refused.
-    refused: usize,
-    /// The reason for the first of these.
-    first_refusal: Option<String>,
-    next_cursor: Option<String>,
 }
 
 fn named(request: &Request) -> Result<Option<Vec<JobId>>, Problem> {

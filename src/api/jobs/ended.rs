@@ -13,13 +13,13 @@ use ciro_domain::state::archive::Archived;
 use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{State, Timestamp};
 
-use super::body::{JobBody, JobList};
 use super::filter::Filter;
 use crate::end_cursor::{CURSOR_BYTES, cursor_of, key_of, position};
 use crate::pagination::Page;
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::{Api, history};
+use ciro_bodies::job::{JobBody, JobList};
 
 /// Jobs of the node that are examined for one page.
 const READS_MAX: usize = 2_000;

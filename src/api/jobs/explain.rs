@@ -11,7 +11,6 @@
 
 mod ask_leader;
 mod ask_workers;
-mod attempts;
 mod bids;
 mod candidates;
 mod chain;
@@ -32,15 +31,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use serde::Serialize;
-use utoipa::ToSchema;
+use ciro_bodies::explanation::Explanation;
 use warp::reply::Response;
 
 pub use ask_leader::answer;
-use attempts::AttemptBody;
-use bids::{PriceBody, RoundBody};
-use candidates::{Candidates, RankedWorker, WorkerFit, live};
+use candidates::{Candidates, RankedWorker, live};
 use ciro_base::clock;
+use ciro_bodies::attempts;
 use ciro_domain::basics::plural::counted;
 use ciro_domain::jobs::job::Cause;
 use ciro_domain::jobs::phase::Phase;
@@ -52,97 +49,16 @@ use occupancy::Occupancy;
 use price_wait::PriceWait;
 use reasons::Reason;
 pub use reasons::{Reasons, low_balance, price_wait_of};
-use relaxations::ChangeBody;
 
-use super::checks::{self, CheckBody};
-use super::error_body::ErrorBody;
-use super::events_body::TransitionBody;
 use super::read::{read_any_job, unknown};
-use super::runs::{RunBody, progress};
-use crate::award::AwardBody;
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, Context, json_format, respond};
-
-#[derive(Serialize, ToSchema)]
-pub struct Explanation {
-    #[schema(format = "uuid")]
-    job_id: String,
-    state: &'static str,
-    attempt: u32,
-    /// A stable code: awaits_jobs, awaits_chain, awaits_check, worker_silent, no_workers, waiting_for_retry,
-    /// no_worker_fits, no_worker_available, waiting_for_resources, waiting_for_limit, price_too_low,
-    /// awaits_cheaper_worker, balance_low, in_auction, assigned, running, completed, failed, cancelled.
-    reason: &'static str,
-    /// With the reason awaits_check: why that check waits, if it does.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    check_reason: Option<&'static str>,
-    /// The reason as text.
-    detail: String,
-    /// With the reason awaits_jobs: up to 100 of the jobs that have not completed.
-    awaited_jobs: Vec<parents::ParentBody>,
-    /// Number of open jobs that are served before this one; null if the job is not offered to workers now.
-    queue_position: Option<usize>,
-    /// Whether `queue_position` is exact. If not, it is a lower bound, which counts only jobs of the same client beyond
-    /// the first part of the queue.
-    queue_position_exact: bool,
-    /// Number of jobs that are offered to workers.
-    queue_length: usize,
-    #[schema(format = DateTime)]
-    next_attempt_at: Option<String>,
-    /// While the job needs a worker: up to 100 known workers and the requirements that they miss, beginning with those
-    /// that miss the fewest.
-    workers: Vec<WorkerFit>,
-    /// Number of known workers that are not listed.
-    workers_omitted: usize,
-    /// By id, the names of the workers in this answer, as far as they have one.
-    worker_names: BTreeMap<String, String>,
-    /// The price that the job offers, and the price that would suffice.
-    price: Option<PriceBody>,
-    /// The bids of the last round in which the job was not assigned. Only the leader knows them.
-    last_round: Option<RoundBody>,
-    /// The leader, if it knows more but did not answer in time; otherwise null.
-    ask_node: Option<String>,
-    /// Facts that only the leader knows, if another node answers: the bids, and requirements that all workers are
-    /// assumed to meet here.
-    unjudged: Vec<&'static str>,
-    /// While pending: single requirements that exclude workers, and the change that would admit them.
-    changes: Vec<ChangeBody>,
-    /// The outcome of each attempt, oldest first.
-    attempts: Vec<AttemptBody>,
-    /// The current or last award.
-    award: Option<AwardBody>,
-    /// By worker, for the bids that lost the award on their cost: about the highest price at which each would have won.
-    /// A bid that no price would have helped is left out.
-    winning_prices: BTreeMap<String, String>,
-    /// Bids that were left out because of other offers, for example for their expected bills.
-    bids_left_out: u8,
-    /// The reason for the first of them, as a clause about its worker.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    bids_left_out_because: Option<String>,
-    /// With redundancy: the awards of all runs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    awards: Option<Vec<AwardBody>>,
-    /// With redundancy: the runs of the current voting round.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    runs: Option<Vec<RunBody>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    check: Option<CheckBody>,
-    /// As in the job. `detail` ends with them.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    checkpoint_warnings: Option<Vec<String>>,
-    /// Why the job or its last attempt failed.
-    error: Option<ErrorBody>,
-    /// All changes of the job's state.
-    history: Vec<TransitionBody>,
-    applied_index: u64,
-}
+use ciro_bodies::award::AwardBody;
+use ciro_bodies::checks::{self, CheckBody};
+use ciro_bodies::job_error::ErrorBody;
+use ciro_bodies::job_events::TransitionBody;
+use ciro_bodies::runs::{RunBody, progress};
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
@@ -295,9 +211,9 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
     let told = if wanting { crowd.told } else { vec![] };
     Explanation {
         job_id: job.id.to_string(),
-        state: job.state.as_str(),
+        state: job.state.as_str().to_owned(),
         attempt: job.attempt,
-        reason,
+        reason: reason.to_owned(),
         check_reason: None,
         detail,
         awaited_jobs: glance.awaited.iter().flat_map(|awaited| awaited.listed.clone()).collect(),
@@ -309,8 +225,8 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         workers_omitted: if wanting { glance.workers.len().saturating_sub(told.len()) } else { 0 },
         workers: told,
         worker_names: BTreeMap::new(),
-        price: pending.then(|| PriceBody::of(job, heard.as_ref(), *now)),
-        last_round: heard.as_ref().map(|round| RoundBody::of(job, round, &glance.workers)),
+        price: pending.then(|| bids::offer(job, heard.as_ref(), *now)),
+        last_round: heard.as_ref().map(|round| bids::lost_round(job, round, &glance.workers)),
         ask_node: context.client.summary().leader.filter(|_| !unjudged.is_empty()).map(|leader| leader.to_string()),
         unjudged,
         changes,
@@ -322,7 +238,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| AwardBody::of(job, run)).collect()),
         runs: RunBody::all(job),
         check: glance.check.clone(),
-        checkpoint_warnings: super::checkpoints::warnings(job),
+        checkpoint_warnings: ciro_bodies::checkpoints::warnings(job),
         error: job.error.as_deref().map(ErrorBody::of),
         history: job.history.iter().map(TransitionBody::of).collect(),
         applied_index: glance.applied,

@@ -13,12 +13,12 @@ use ciro_domain::state::ends::EndKey;
 use ciro_domain::{Job, JobId, JobState, State, Timestamp, WorkerId};
 use ciro_submission::address;
 
-use super::body::{JobBody, worker_of};
-use super::callback::CallbackBody;
 use crate::access::Scope;
 use crate::json_format;
 use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
+use ciro_bodies::callback::CallbackBody;
+use ciro_bodies::job::{JobBody, worker_of};
 
 pub(super) fn params() -> [Param; 22] {
     let states = vec!["active", "all", "pending", "assigned", "running", "completed", "failed", "cancelled"];
@@ -155,7 +155,7 @@ impl Filter {
             && self.search.as_ref().is_none_or(|(text, id)| finds(job, text) || id.is_some_and(|id| id.is_in(job.id)))
             && self.error.as_ref().is_none_or(|code| job.error.as_ref().is_some_and(|error| error.code == *code))
             && self.exit_code.is_none_or(|code| exit_code() == Some(code))
-            && self.callback.as_ref().is_none_or(|state| CallbackBody::of(job).is_some_and(|it| it.state == state))
+            && self.callback.as_ref().is_none_or(|state| CallbackBody::of(job).is_some_and(|it| it.state == *state))
             && self.scope.lists(job.source)
             && (!self.only_checks || job.spec.check_of().is_some())
             && self.dead.is_none_or(|now| job.is_dead() && job.spec.deadline.is_none_or(|deadline| deadline > now))

@@ -6,7 +6,6 @@ use ciro_domain::state::ends::Order;
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
-use super::body::{JobBody, JobList};
 use super::explain::Reasons;
 use super::filter::Filter;
 use super::too_low::{self, TooLow};
@@ -16,6 +15,7 @@ use crate::pagination::{Page, after};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, Context, respond};
+use ciro_bodies::job::{JobBody, JobList};
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let is_by_end = request.text("order") == Some("ended");
@@ -50,8 +50,9 @@ fn page(view: &State, context: &Context, too_low: &TooLow, request: &Request) ->
     let (mut jobs, next_cursor) = page.finish();
 
     for body in &mut jobs {
-        let job = body.id.parse().ok().and_then(|id| view.job(id));
-        (body.reason, body.check_reason) = job.map_or((None, None), |job| (reasons.of(job), reasons.of_check(job)));
+        let Some(job) = body.id.parse().ok().and_then(|id| view.job(id)) else { continue };
+        body.reason = reasons.of(job).map(str::to_owned);
+        body.check_reason = reasons.of_check(job).map(str::to_owned);
     }
     Ok(JobList { jobs, next_cursor, applied_index: view.applied() })
 }

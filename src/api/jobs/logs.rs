@@ -11,11 +11,10 @@ use std::time::Duration;
 
 use self::reader::MERGED;
 use bytes::Bytes;
+use ciro_bodies::logs::PartBody;
 use futures::future::try_join_all;
-use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use utoipa::ToSchema;
 use warp::Reply;
 use warp::http::{HeaderValue, header};
 use warp::reply::Response;
@@ -76,28 +75,6 @@ pub(super) fn route() -> Route {
         ])
 }
 
-/// A part of one stream of a log.
-#[derive(Serialize, ToSchema)]
-#[schema(as = LogPart)]
-struct PartBody {
-    /// Null while a job with redundancy runs.
-    attempt: Option<u32>,
-    #[schema(pattern = "^(stdout|stderr|merged)$")]
-    stream: &'static str,
-    /// Offset of `data`. Above the requested one if the worker has dropped the bytes in between.
-    offset: u64,
-    #[schema(content_encoding = "base64")]
-    data: String,
-    /// The offset for the next request.
-    next_offset: u64,
-    /// Bytes printed so far.
-    size: u64,
-    /// Whether the attempt has ended and this is its last part.
-    ended: bool,
-    /// Whether this stream becomes the job's output. Known with its first byte.
-    is_result: bool,
-}
-
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let is_json = request.text("format") == Some("json");
     let stream = match request.text("stream") {
@@ -131,7 +108,7 @@ async fn json(mut reader: LogReader, holder: Holder) -> Result<Response, Problem
     let Part { offset, data, size, ended, is_result, .. } = reader.next(FOLLOW_WAIT).await?;
     respond::json(&PartBody {
         attempt: reader.attempt,
-        stream: reader.stream,
+        stream: reader.stream.to_owned(),
         offset,
         data: json_format::base64(&data),
         next_offset: reader.offset,

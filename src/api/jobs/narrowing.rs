@@ -5,14 +5,13 @@ use ciro_domain::State;
 
 use super::explain::Reasons;
 use super::filter::Filter;
-use super::membership;
 use super::pipeline::Graph;
 use crate::request::Request;
 
 impl Filter {
     /// Lets a list tell that a job is outdated by an archived parent.
     pub(super) fn with_archive(mut self, client: &consensus::Handle) -> Self {
-        self.outdating = membership::outdating(client).into();
+        self.outdating = super::batches::outdating(client).into();
         self
     }
 

@@ -11,13 +11,13 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::error_body::ErrorBody;
 use super::read::with_job;
 use crate::access::{Need, Scope};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
+use ciro_bodies::job_error::ErrorBody;
 
 const LEVELS_MAX: usize = 12;
 const STAGES_MAX: usize = 200;

@@ -4,9 +4,9 @@
 //! progress of the current attempt is shown.
 
 use ciro_base::soft_state::{Heartbeats, Progress};
+use ciro_bodies::logs::ProgressEvent;
 use ciro_domain::jobs::run::Run;
 use ciro_domain::{Job, JobId};
-use serde::Serialize;
 
 use crate::access::Scope;
 use crate::{Api, json_format};
@@ -27,26 +27,14 @@ fn said(heartbeats: &Heartbeats, job: &Job) -> Option<(u32, Progress)> {
     Some((attempt, progress))
 }
 
-/// A `progress` event of `GET /events?job=`. It has no number and is not repeated.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct ProgressEvent {
-    job_id: String,
-    attempt: u32,
-    /// From 0 to 1.
-    progress: Option<f64>,
-    message: String,
-}
-
-impl ProgressEvent {
-    /// `None`: nothing is reported, or the caller may not see the job.
-    pub fn now(api: &Api, id: JobId, scope: Scope) -> Option<Self> {
-        let look = |job: &Job| said(&api.context.heartbeats, job).filter(|_| scope.finds(job.source));
-        let (attempt, said) = api.client().read(|state| state.job(id).and_then(|job| look(job)))?;
-        Some(Self {
-            job_id: id.to_string(),
-            attempt,
-            progress: said.permille.map(json_format::fraction),
-            message: said.message,
-        })
-    }
+/// `None`: nothing is reported, or the caller may not see the job.
+pub fn event(api: &Api, id: JobId, scope: Scope) -> Option<ProgressEvent> {
+    let look = |job: &Job| said(&api.context.heartbeats, job).filter(|_| scope.finds(job.source));
+    let (attempt, said) = api.client().read(|state| state.job(id).and_then(|job| look(job)))?;
+    Some(ProgressEvent {
+        job_id: id.to_string(),
+        attempt,
+        progress: said.permille.map(json_format::fraction),
+        message: said.message,
+    })
 }

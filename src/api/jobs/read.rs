@@ -8,15 +8,15 @@ use ciro_domain::jobs::job::{Outcome, Source};
 use ciro_domain::{Job, JobId, State};
 use warp::reply::Response;
 
-use super::body::JobBody;
-use super::events_body::{JobEvents, TransitionBody};
-use super::result_body::ResultBody;
-use super::status_body::JobStatus;
 use super::{ended, progress};
 use crate::consistency::{self, ReadAt};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::{Api, history, respond};
+use ciro_bodies::job::JobBody;
+use ciro_bodies::job_events::{JobEvents, TransitionBody};
+use ciro_bodies::job_result::ResultBody;
+use ciro_bodies::job_status::JobStatus;
 
 /// How long a request waits for the end of a job.
 pub(super) const WAIT_DEFAULT_SECS: u64 = 30;
@@ -27,7 +27,7 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     if request.text("wait").is_none() {
         let mut job = job_body(&api, id).await?.for_caller(&request.caller);
         if let Some(callback) = &mut job.callback {
-            callback.add_tries(&api).await;
+            super::callback::add_tries(callback, &api).await;
         }
         return respond::json(&job);
     }

@@ -11,7 +11,6 @@ use ciro_submission::{JOB_NAME_MAX, check_level};
 use warp::reply::Response;
 
 use super::admission::admit;
-use super::body::JobBody;
 use super::read::{read_job, read_result};
 use super::submit::{commit, created, note_change};
 use crate::access::{Need, Payer, Prepaid};
@@ -20,6 +19,7 @@ use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
+use ciro_bodies::job::JobBody;
 
 /// `refusals` are those of any submission.
 pub(super) fn route(refusals: &[Code]) -> Route {

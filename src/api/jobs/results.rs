@@ -5,13 +5,13 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::result_body::ResultBody;
 use crate::access::{Need, Scope};
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
+use ciro_bodies::job_result::ResultBody;
 
 /// The length of 100 ids with commas. Proxies take a URL of that size.
 const IDS_LENGTH: usize = 3_700;

@@ -3,6 +3,7 @@
 //! The answer has nothing that `GET /jobs/{id}` hides from the same caller. A job whose options are not all known is
 //! refused, because a new job without its image or its choice of workers would be another one.
 
+use ciro_bodies::job::Viewer as _;
 use ciro_domain::Job;
 use ciro_submission::Submission;
 use warp::reply::Response;

@@ -15,13 +15,13 @@ use warp::reply::Response;
 use super::admission::admit;
 use super::awaited::{Wait, prefers_minimal};
 use super::batch_body::{BatchBody, ItemBody};
-use super::body::JobBody;
 use super::read::{read_job, source_of, unknown};
 use super::{children, outdated, secrets};
 use crate::access::{Authorized, Payer, Prepaid};
 use crate::problem::{Code, Problem};
 use crate::request::{Request, media_type};
 use crate::{Api, Limits, decode, respond};
+use ciro_bodies::job::JobBody;
 
 /// Larger bodies are parsed on a blocking thread, so that they do not delay other requests.
 const PARSE_INLINE: usize = 64 << 10;

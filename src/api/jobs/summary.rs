@@ -5,22 +5,21 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_bodies::summary::{GroupBody, Summary};
 use ciro_domain::{Job, JobId, JobState, State, Timestamp};
-use serde::Serialize;
-use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::error_body::ErrorBody;
 use super::explain::Reasons;
 use super::filter::{self, Filter};
-use super::membership;
 use super::too_low::{self, TooLow};
-use super::totals::{Batches, Counts, MapJobs, TaggedJobs, Totals, by_state};
 use crate::access::{Need, Scope};
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, Context, json_format, respond};
+use ciro_bodies::job_error::ErrorBody;
+use ciro_bodies::membership;
+use ciro_bodies::totals::{Batches, Counts, Totals, by_state};
 
 /// How long the summary of all jobs is used again.
 const KEPT: Duration = Duration::from_secs(2);
@@ -37,44 +36,6 @@ pub(super) fn route() -> Route {
             200,
             "The largest 50 groups of each kind, of jobs in memory. Without a filter up to 2 s old",
         )
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = JobSummary)]
-pub struct Summary {
-    /// Jobs in memory by state.
-    counts: BTreeMap<&'static str, usize>,
-    waiting: Vec<GroupBody>,
-    failed: Vec<GroupBody>,
-    /// The 50 tags that were used last.
-    batches: Vec<TaggedJobs>,
-    /// The 50 maps that were submitted last.
-    maps: Vec<MapJobs>,
-    /// The calls of Python functions that have failed in completed jobs.
-    raised_calls: u64,
-    /// With a filter: the jobs that were made from results that are no longer current, and one of the reasons.
-    outdated: usize,
-    outdated_reason: Option<String>,
-    /// Null without a filter.
-    totals: Option<Totals>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = JobGroup)]
-struct GroupBody {
-    r#type: String,
-    /// For waiting jobs the `reason` of their explanation, or `unknown`; for failed ones the code of their error.
-    reason: String,
-    exit_code: Option<i32>,
-    count: usize,
-    /// Since when the example waits, or when it failed.
-    #[schema(format = DateTime)]
-    oldest_at: String,
-    /// The oldest job.
-    #[schema(format = "uuid")]
-    example_id: String,
-    example_name: Option<String>,
-    example_error: Option<ErrorBody>,
 }
 
 /// By type, reason and exit code: the number of jobs, and the oldest of them.
@@ -112,7 +73,7 @@ fn summarise(context: &Context, state: &State, too_low: &TooLow, request: &Reque
     let filter = Filter::or_all_states(request).narrowed(request, state, &mut reasons);
     let (mut waiting, mut failed, mut batches) = (Groups::default(), Groups::default(), Batches::default());
     let (mut counts, mut jobs) = (Counts::default(), Vec::new());
-    let mut outdating = membership::outdating(&context.client);
+    let mut outdating = super::batches::outdating(&context.client);
     for job in state.jobs_after(None).filter(|job| filter.takes(job)) {
         counts[job.state as usize] += 1;
         batches.add(state, job, &mut outdating);

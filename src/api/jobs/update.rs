@@ -1,6 +1,7 @@
 //! The routes with which an update compares each input with its job. Clients of version 0.5.0 then replace the earlier
 //! jobs, and later ones set [the members](super::batches).
 
+use ciro_bodies::batches::Compared;
 use ciro_domain::access::Right;
 use ciro_domain::basics::feature_level::LEVEL_6;
 use ciro_domain::files::URI;
@@ -38,16 +39,6 @@ pub(super) fn routes(limits: &Limits) -> [Route; 2] {
     ]
 }
 
-#[derive(Serialize, ToSchema)]
-#[schema(as = JobComparison)]
-struct Compared {
-    /// Whether input and options are equal. The name, the deadline and the values of secrets do not count. For a job
-    /// that waits, the default of `max_price` counts too.
-    same: bool,
-    /// Whether the job has completed, and differs at most in time limits, prices, priority, retries and tags.
-    same_output: bool,
-}
-
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = JobsToReplace)]
@@ -74,7 +65,7 @@ async fn compare(api: Api, request: Request) -> Result<Response, Problem> {
     let is_whole = job.state == JobState::Completed && job.spec.lacking_parents().all(|id| has_no_output(&api, id));
     let same_output = is_whole && checked.spec.gives_same_output(&job.spec);
     let same = !waits_with_other_limit(&job, &checked.spec) && is_same(checked, &job);
-    respond::json(&Compared { same, same_output })
+    respond::json(&Compared { same, same_output: Some(same_output) })
 }
 
 /// A fingerprint lacks the `max_price` that comes from a token, a balance or the configuration. A job that has a worker

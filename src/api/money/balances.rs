@@ -20,8 +20,8 @@ use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::{Header, Route};
-use crate::settlement::chain_name;
 use crate::{Api, decode, json_format, respond};
+use ciro_bodies::settlement::chain_name;
 
 const DEPOSITS_MAX: usize = 100;
 

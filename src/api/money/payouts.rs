@@ -16,13 +16,13 @@ use super::fields::{books_since, month, note, positive_amount};
 use super::lost_times::warning_of_payouts;
 use crate::access::Need;
 use crate::csv::{self, Cell, Table};
-use crate::currency_body::CurrencyBody;
 use crate::json_format::time;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, decode, respond};
+use ciro_bodies::currency::CurrencyBody;
 
 pub fn routes() -> Vec<Route> {
     let payees = Route::get(Right::Read, "/payouts", "List what jobs paid from credit owe to each payee", list_payees);

@@ -14,12 +14,12 @@ use super::BODY_MAX;
 use super::balances::IDEMPOTENCY_KEY;
 use super::fields::note;
 use crate::access::Need;
-use crate::currency_body::CurrencyBody;
 use crate::json_format::time;
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, decode, respond};
+use ciro_bodies::currency::CurrencyBody;
 
 pub fn routes() -> Vec<Route> {
     vec![

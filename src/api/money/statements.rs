@@ -14,12 +14,12 @@ use super::balances::visible_client;
 use super::fields::{books_since, month};
 use crate::access::Need;
 use crate::csv::{self, Cell, Table};
-use crate::currency_body::CurrencyBody;
 use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, json_format, respond};
+use ciro_bodies::currency::CurrencyBody;
 
 pub fn route() -> Route {
     let route = Route::get(Need::SeeJobs, "/balance/statement", "Get a client's statement for one month", get)

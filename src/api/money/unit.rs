@@ -12,12 +12,12 @@ use warp::reply::Response;
 use super::BODY_MAX;
 use super::balances::write;
 use crate::access::{Need, within};
-use crate::currency_body::CurrencyBody;
 use crate::decode::{self, Int};
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
+use ciro_bodies::currency::CurrencyBody;
 
 const DECIMALS_MAX: u64 = 18;
 

@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::text_input::parse_duration;
+use ciro_bodies::cluster::{ClusterBody, MemberBody};
 use ciro_domain::basics::plural::counted_as;
 use ciro_domain::membership::tolerated_failures;
 use serde_json::{Value, json};
 
 use crate::Remote;
 use crate::connection::client::{Answer, Call, Client, segment};
+use crate::connection::typed::Typed;
 use crate::error::{Failure, Kind};
 use crate::terminal::output;
 use crate::terminal::output::{milliseconds, say};
@@ -125,54 +127,52 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
 }
 
 async fn list(client: &Client, remote: &Remote) -> Result<(), Failure> {
-    let cluster = client.call(&Call::get("/cluster")).await?.body;
-    if remote.json { output::json(&json!({ "members": cluster["members"] })) } else { table(&cluster) }
+    let cluster: Typed<ClusterBody> = client.read(&Call::get("/cluster")).await?;
+    if remote.json {
+        return output::json(&json!({ "members": cluster.raw["members"] }));
+    }
+    table(&cluster.members, cluster.leader_id.as_deref())
 }
 
-/// The members that a node's answer has, and how many of them the cluster can lose.
-pub(crate) fn table(answer: &Value) -> Result<(), Failure> {
-    let members = answer["members"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let leader_tells = members.iter().any(|member| !member["lag"].is_null());
-    let mut rows: Vec<Value> = members.iter().map(|member| row(member, &answer["leader_id"])).collect();
-    if crate::terminal::screen::is_terminal() {
-        for row in &mut rows {
-            row["address"] = output::cell(&row["address"]).split("/p2p/").next().into();
-        }
-    }
+/// The members, and how many of them the cluster can lose.
+pub(crate) fn table(members: &[MemberBody], leader: Option<&str>) -> Result<(), Failure> {
+    let leader_tells = members.iter().any(|member| member.lag.is_some());
+    let rows: Vec<Value> = members.iter().map(|member| row(member, leader)).collect();
     output::list(&rows, if leader_tells { MEMBERS } else { MEMBERS_OF_FOLLOWER })?;
-    let voters = members.iter().filter(|member| member["voter"] == true).count();
+    let voters = members.iter().filter(|member| member.voter).count();
     output::line(&format!("\nVoters: {}.", fault_tolerance(voters)))?;
     if leader_tells { Ok(()) } else { output::line("Ask the leader how far each member has the log.") }
 }
 
 /// A member in words.
-fn row(member: &Value, leader: &Value) -> Value {
-    let ms = |key: &str| milliseconds(member[key].as_u64().unwrap_or_default());
-    let leads = !leader.is_null() && member["id"] == *leader;
-    let role = match (leads, member["voter"] == true) {
+fn row(member: &MemberBody, leader: Option<&str>) -> Value {
+    let leads = leader == Some(&member.id);
+    let role = match (leads, member.voter) {
         (true, _) => "leader",
         (false, true) => "voter",
         (false, false) => "learner",
     };
-    let log = match member["lag"].as_u64() {
+    let behind = milliseconds(member.behind_ms.unwrap_or_default());
+    let log = match member.lag {
         None => "-".to_owned(),
         Some(0) => "complete".to_owned(),
-        Some(lag) => format!("{} behind for {}", counted_as(lag, "entry", "entries"), ms("behind_ms")),
+        Some(lag) => format!("{} behind for {behind}", counted_as(lag, "entry", "entries")),
     };
-    let state = match (leads, member["dead"].as_bool(), member["silent_ms"].is_null()) {
+    let state = match (leads, member.dead, member.silent_ms.map(milliseconds)) {
         (true, ..) => "leads".to_owned(),
-        (false, Some(true), false) => format!("dead: silent for {}", ms("silent_ms")),
-        (false, Some(true), true) => "dead, or not reachable from this node".to_owned(),
-        (false, _, false) => format!("seen {} ago", ms("silent_ms")),
-        (false, _, true) => "-".to_owned(),
+        (false, Some(true), Some(silence)) => format!("dead: silent for {silence}"),
+        (false, Some(true), None) => "dead, or not reachable from this node".to_owned(),
+        (false, _, Some(silence)) => format!("seen {silence} ago"),
+        (false, _, None) => "-".to_owned(),
     };
-    json!({ "id": member["id"], "role": role, "log": log, "state": state, "address": member["address"] })
+    let short_address = member.address.split("/p2p/").next().filter(|_| crate::terminal::screen::is_terminal());
+    let address = short_address.unwrap_or(&member.address);
+    json!({ "id": member.id, "role": role, "log": log, "state": state, "address": address })
 }
 
 /// If the change affects the number of voters, prints the new number and how many of them may fail.
 async fn print_new_voter_count(client: &Client, id: &str, votes: bool) -> Result<(), Failure> {
-    let cluster = client.call(&Call::get("/cluster")).await?.body;
-    let voters = cluster["voters"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let voters = client.read::<ClusterBody>(&Call::get("/cluster")).await?.body.voters;
     let then = match (voters.iter().any(|voter| voter == id), votes) {
         (true, false) => voters.len() - 1,
         (false, true) => voters.len() + 1,
@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn members_are_described_in_words() {
         let told = |member: serde_json::Value| {
-            let row = row(&member, &json!("a"));
+            let row = row(&ciro_bodies::read(&member).unwrap(), Some("a"));
             ["role", "log", "state"].map(|key| row[key].as_str().unwrap().to_owned())
         };
         let leader = json!({"id": "a", "voter": true, "lag": 0, "silent_ms": 0, "dead": false, "behind_ms": 0});

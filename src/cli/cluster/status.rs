@@ -1,46 +1,49 @@
 //! `status` for people: what a node is and does, one line for each subject.
 
+use std::collections::BTreeMap;
+
+use ciro_bodies::cluster::{FinishedBody, StatusBody};
 use ciro_domain::basics::plural::counted;
 use indicatif::HumanBytes;
 use serde_json::Value;
 
 use super::members;
+use crate::connection::typed::Typed;
 use crate::error::Failure;
-use crate::terminal::output::{self, at, cell, duration, milliseconds};
+use crate::error::printable;
+use crate::terminal::output::{self, duration, milliseconds};
 
-pub(crate) fn show(status: &Value) -> Result<(), Failure> {
-    let rows = lines(status).into_iter().map(|(subject, told)| vec![subject.to_owned(), told]).collect();
+pub(crate) fn show(answer: &Value) -> Result<(), Failure> {
+    let status: &StatusBody = &Typed::of(answer.clone())?.body;
+    let rows = lines(status).into_iter().map(|(subject, told)| vec![subject.to_owned(), printable(&told)]).collect();
     output::table(&[], rows)?;
     output::line("")?;
-    members::table(status)
+    members::table(&status.members, status.leader_id.as_deref())
 }
 
-fn lines(status: &Value) -> Vec<(&'static str, String)> {
-    let text = |path: &str| cell(at(status, path));
-    let number = |path: &str| at(status, path).as_u64().unwrap_or_default();
+fn lines(status: &StatusBody) -> Vec<(&'static str, String)> {
     let mut lines = vec![
-        ("Node", text("node_id")),
-        ("Program", format!("version {}, environment {}", text("version"), text("environment"))),
+        ("Node", status.node_id.clone()),
+        ("Program", format!("version {}, environment {}", status.version, status.environment)),
         ("Role", role(status)),
-        ("Serves", if status["ready"] == true { "yes" } else { "not yet" }.to_owned()),
-        ("Up", format!("for {}, since {}", duration(number("uptime_secs")), text("started_at"))),
-        ("Log", log(number("applied_index"), number("committed_index"), &text("state_hash"))),
-        ("Jobs", format!("{}; {} submitted in all", counts(&status["jobs"]), number("jobs_submitted_total"))),
-        ("Finished", finished(&status["finished_jobs"])),
-        ("Workers", counts(&status["workers"])),
+        ("Serves", if status.ready { "yes" } else { "not yet" }.to_owned()),
+        ("Up", format!("for {}, since {}", duration(status.uptime_secs), status.started_at)),
+        ("Log", log(status.applied_index, status.committed_index, &status.state_hash)),
+        ("Jobs", format!("{}; {} submitted in all", counts(&status.jobs), status.jobs_submitted_total)),
+        ("Finished", finished(&status.finished_jobs)),
+        ("Workers", counts(&status.workers)),
         ("Events", events(status)),
     ];
-    let missing = number("finished_jobs.segments_missing");
+    let missing = status.finished_jobs.segments_missing;
     if missing > 0 {
         lines.push(("Damage", format!("segments of finished jobs that this node lacks: {missing}")));
     }
     lines
 }
 
-fn role(status: &Value) -> String {
-    let (role, term) = (cell(&status["role"]), cell(&status["term"]));
-    let heard = status["staleness_ms"].as_u64().map(|ms| format!(", seen {} ago", milliseconds(ms)));
-    match status["leader_id"].as_str() {
+fn role(StatusBody { role, term, leader_id, staleness_ms, .. }: &StatusBody) -> String {
+    let heard = staleness_ms.map(|ms| format!(", seen {} ago", milliseconds(ms)));
+    match leader_id {
         _ if role == "leader" => format!("leader in term {term}"),
         Some(leader) => format!("{role} in term {term}; the leader is {leader}{}", heard.unwrap_or_default()),
         None => format!("{role} in term {term}; there is no leader"),
@@ -54,27 +57,20 @@ fn log(applied: u64, committed: u64, hash: &str) -> String {
     }
 }
 
-fn finished(jobs: &Value) -> String {
-    let number = |key: &str| jobs[key].as_u64().unwrap_or_default();
-    let (memory, archived, removed) = (number("in_memory"), number("archived"), number("removed_total"));
-    format!(
-        "{} in memory, {archived} on disk ({}), {removed} deleted",
-        counted(memory, "job"),
-        HumanBytes(number("bytes"))
-    )
+fn finished(&FinishedBody { in_memory, archived, removed_total, bytes, .. }: &FinishedBody) -> String {
+    let in_memory = counted(in_memory, "job");
+    format!("{in_memory} in memory, {archived} on disk ({}), {removed_total} deleted", HumanBytes(bytes))
 }
 
-fn events(status: &Value) -> String {
-    let newest = status["journal_seq"].as_u64().unwrap_or_default();
-    let readers = status["journal_cursors"].as_object().into_iter().flatten();
-    let read = readers.map(|(reader, at)| format!(", {} taken to {reader}", cell(at))).collect::<String>();
-    format!("{newest}{read}")
+fn events(status: &StatusBody) -> String {
+    let read: String = status.journal_cursors.iter().map(|(reader, at)| format!(", {at} taken to {reader}")).collect();
+    format!("{}{read}", status.journal_seq)
 }
 
-/// `{"online": 3, "offline": 0}` as `3 online`.
-fn counts(counts: &Value) -> String {
-    let counts = counts.as_object().into_iter().flatten().filter(|(_, count)| **count != 0);
-    let counts: Vec<String> = counts.map(|(state, count)| format!("{} {state}", cell(count))).collect();
+/// Such as `3 online`.
+fn counts(counts: &BTreeMap<String, u64>) -> String {
+    let counts = counts.iter().filter(|(_, count)| **count != 0);
+    let counts: Vec<String> = counts.map(|(state, count)| format!("{count} {state}")).collect();
     if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
 }
 
@@ -93,7 +89,7 @@ mod tests {
             "finished_jobs": {"in_memory": 8, "archived": 1, "removed_total": 0, "bytes": 2048, "segments_missing": 1},
             "journal_seq": 30, "journal_cursors": {"kafka": 29}, "started_at": "T", "uptime_secs": 7_380,
         });
-        let lines = lines(&status);
+        let lines = lines(&Typed::of(status).unwrap().body);
         let told = |subject: &str| lines.iter().find(|line| line.0 == subject).unwrap().1.as_str();
         assert_eq!(told("Role"), "follower in term 4; the leader is n2, seen 12 ms ago");
         assert_eq!(told("Up"), "for 2 h 3 min, since T");
@@ -107,8 +103,9 @@ mod tests {
     #[test]
     fn a_node_without_a_leader_says_so() {
         let status = json!({"role": "candidate", "term": 2, "leader_id": null, "staleness_ms": null});
-        assert_eq!(role(&status), "candidate in term 2; there is no leader");
-        assert_eq!(role(&json!({"role": "leader", "term": 3, "leader_id": "n1"})), "leader in term 3");
+        let role = |status| role(&Typed::of(status).unwrap().body);
+        assert_eq!(role(status), "candidate in term 2; there is no leader");
+        assert_eq!(role(json!({"role": "leader", "term": 3, "leader_id": "n1"})), "leader in term 3");
     }
 
     #[test]

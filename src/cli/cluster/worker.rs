@@ -1,13 +1,15 @@
 //! `worker …`: list, show, drain and resume workers, and decide which may take part.
 
-use ciro_domain::basics::plural::counted;
+use ciro_bodies::worker::WorkerBody;
 use serde_json::Value;
 
 use crate::Remote;
 use crate::connection::client::{Call, segment};
 use crate::connection::names;
 use crate::connection::pages::pages;
+use crate::connection::typed::Typed;
 use crate::error::Failure;
+use crate::error::printable;
 use crate::rights::admission;
 use crate::terminal::output;
 use crate::terminal::suggested::Suggested;
@@ -16,7 +18,7 @@ use crate::terminal::views;
 const COLUMNS: &[(&str, &str)] = &[
     ("id", "id"),
     ("state", "state"),
-    ("types", "capabilities.job_types"),
+    ("types", "types"),
     ("running", "jobs_running"),
     ("parallel", "max_parallel_jobs"),
     ("load", "load"),
@@ -27,6 +29,8 @@ const COLUMNS: &[(&str, &str)] = &[
     ("trust", "trust"),
     ("name", "name"),
 ];
+
+type Worker = Typed<WorkerBody>;
 
 const STATES: &[&str] = &["online", "busy", "draining", "unhealthy", "offline", "banned", "all"];
 
@@ -79,8 +83,9 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let path = async |id: &str, verb: &str| {
         names::worker(&client, id).await.map(|id| format!("/workers/{}{verb}", segment(&id)))
     };
-    let table = |workers: &[Value]| {
-        if remote.is_for_a_person() { views::workers(workers) } else { output::list(workers, COLUMNS) }
+    let table = |workers: &[Worker]| match remote.is_for_a_person() {
+        true => views::workers(workers),
+        false => output::list(&Vec::from_iter(workers.iter().map(row)), COLUMNS),
     };
     let call = match command {
         Command::List { state, region, search, by_region, job_type, limit } => {
@@ -90,22 +95,21 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
                 .filter_map(|(name, value)| Some((name, value?)))
                 .fold(Call::get("/workers"), |call, (name, value)| call.query(name, value));
             let call = if by_region { call.query("group_by", "region") } else { call };
-            let mut workers = pages(&client, &call, "workers", limit).await?;
-
+            let listed = pages(&client, &call, "workers", limit).await?;
             if remote.json {
-                return workers.show("workers", COLUMNS, remote);
+                return listed.show_json("workers");
             }
-            workers.items.iter_mut().for_each(put_in_words);
-            workers.items.iter().flat_map(causes).take(CAUSES_MAX).for_each(|cause| output::say(&cause));
+            let workers = Worker::all(listed.items.clone())?;
+            workers.iter().flat_map(causes).take(CAUSES_MAX).for_each(|cause| output::say(&cause));
             if !by_region {
-                return table(&workers.items).map(|()| workers.say_more());
+                return table(&workers).map(|()| listed.say_more());
             }
-            regions(&workers.items).try_for_each(|(region, workers)| {
+            regions(&workers).try_for_each(|(region, workers)| {
                 output::line(&region)?;
                 table(workers)?;
                 output::line("")
             })?;
-            workers.say_more();
+            listed.say_more();
             return Ok(());
         }
         Command::Get { id } => Call::get(path(&id, "").await?),
@@ -114,67 +118,35 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Trust(command) => return crate::rights::trust::run(command, &client, remote).await,
         Command::Admission(command) => return admission::run(command, &client, remote).await,
     };
-    let mut answer = client.call(&call).await?;
+    let worker: Worker = client.read(&call).await?;
     if remote.is_for_a_person() {
-        put_in_words(&mut answer.body);
-        return views::worker(&answer.body);
+        return views::worker(&worker);
     }
-    if remote.json { output::json(&answer.body) } else { output::thing(&answer.body) }
+    if remote.json { output::json(&worker.raw) } else { output::thing(&worker.raw) }
 }
 
 /// Most causes that are printed with a list. `worker get` has the others.
 const CAUSES_MAX: usize = 20;
 
 /// Why the worker is not ready for some jobs.
-fn causes(worker: &Value) -> impl Iterator<Item = String> {
-    let broken = worker["unavailable"].as_array().into_iter().flatten().filter(|it| it["reason"] == "not_ready");
-    broken.map(|it| {
-        let [id, kind, detail] = [&worker["id"], &it["type"], &it["detail"]].map(output::cell);
-        format!("worker {id} is not ready for {kind}: {detail}")
-    })
+fn causes(worker: &Worker) -> impl Iterator<Item = String> {
+    let broken = worker.unavailable.iter().filter(|it| it.reason == "not_ready");
+    broken.map(|it| printable(&format!("worker {} is not ready for {}: {}", worker.id, it.r#type, it.detail)))
 }
 
-fn put_in_words(worker: &mut Value) {
-    mark_unavailable(worker);
-    summarize_free(worker);
-    name_trust(worker);
-}
-
-/// Adds "(not ready)" or "(paused)" to the types that the worker does not bid for.
-fn mark_unavailable(worker: &mut Value) {
-    let unavailable = worker["unavailable"].as_array().cloned().unwrap_or_default();
-    for kind in worker["capabilities"]["job_types"].as_array_mut().into_iter().flatten() {
-        if let Some(found) = unavailable.iter().find(|found| found["type"] == *kind) {
-            *kind = format!("{} ({})", output::cell(kind), output::cell(&found["reason"]).replace('_', " ")).into();
-        }
-    }
-}
-
-fn name_trust(worker: &mut Value) {
-    let name = ["trusted", "blocked"].into_iter().find(|flag| worker[*flag] == true);
-    worker["trust"] = name.unwrap_or("stranger").into();
-}
-
-/// Puts the free resources into one cell.
-fn summarize_free(worker: &mut Value) {
-    let free = &worker["free"];
-    let (Some(cpus), Some(ram_mb)) = (free["cpus"].as_f64(), free["ram_mb"].as_f64()) else { return };
-    // Nodes of earlier versions tell only which GPUs are not reserved.
-    let free_gpus = worker.get("free_gpus").unwrap_or(&free["gpus"]).clone();
-    let gpus = match worker["capabilities"]["gpu_count"].as_u64() {
-        Some(all @ 1..) if worker["trusted"] != true => format!(", {free_gpus}/{all} GPUs (claimed)"),
-        Some(all @ 1..) => format!(", {free_gpus}/{all} GPUs"),
-        _ => String::new(),
-    };
-    worker["free"] = format!("{}, {:.1} GiB{gpus}", counted(cpus, "CPU"), ram_mb / 1_024.0).into();
-    worker["free_gpus"] = free_gpus;
+/// A worker for [`COLUMNS`].
+fn row(worker: &Worker) -> Value {
+    let mut row = worker.raw.clone();
+    row["types"] = views::job_types(worker).into();
+    row["free"] = views::free(worker).into();
+    row["trust"] = views::trust(worker).into();
+    row
 }
 
 /// Groups workers, which are sorted by region, with a heading for each region.
-fn regions(workers: &[Value]) -> impl Iterator<Item = (String, &[Value])> {
-    let region = |worker: &Value| output::cell(output::at(worker, "location.region"));
-    workers.chunk_by(move |one, next| region(one) == region(next)).map(move |group| {
-        let name = group.first().map(region).filter(|name| !name.is_empty());
+fn regions(workers: &[Worker]) -> impl Iterator<Item = (String, &[Worker])> {
+    workers.chunk_by(|one, next| one.location.region == next.location.region).map(|group| {
+        let name = Some(printable(&group[0].location.region)).filter(|name| !name.is_empty());
         (format!("{}: {}", name.as_deref().unwrap_or("no region"), group.len()), group)
     })
 }
@@ -187,7 +159,8 @@ mod tests {
 
     #[test]
     fn each_region_has_a_heading_and_its_workers() {
-        let workers = ["", "eu", "eu", "us"].map(|region| json!({ "location": { "region": region } }));
+        let workers =
+            ["", "eu", "eu", "us"].map(|region| Worker::of(json!({ "location": { "region": region } })).unwrap());
         let told: Vec<_> = regions(&workers).map(|(headline, group)| (headline, group.len())).collect();
         let wanted = [("no region: 1", 1), ("eu: 2", 2), ("us: 1", 1)];
         assert_eq!(told, wanted.map(|(headline, count)| (headline.to_owned(), count)));

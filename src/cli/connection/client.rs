@@ -303,14 +303,6 @@ impl Client {
         }
     }
 
-    /// The job, and its result if it has one, from the answer to its submission. `None` unless that has its end.
-    pub async fn end_in(&self, awaited: &AwaitedEnd) -> Option<(Value, Value)> {
-        let mut line = awaited.read_last().await?;
-        self.note_session(line["session"].as_str()?.parse().ok().as_ref());
-        let has_ended = matches!(line["state"].as_str()?, "completed" | "failed" | "cancelled");
-        has_ended.then(|| (line["job"].take(), line["result"].take()))
-    }
-
     /// Makes the next call start with another node.
     pub fn pass_over(&self) {
         let next = (self.current.load(Ordering::Relaxed) + 1) % self.nodes.len();
@@ -354,7 +346,7 @@ impl Client {
     }
 
     /// Stores the session token, unless it is older than the known one: parallel calls may be answered in any order.
-    fn note_session(&self, token: Option<&HeaderValue>) {
+    pub(super) fn note_session(&self, token: Option<&HeaderValue>) {
         let Some(token) = token else { return };
         let mut session = self.session.lock();
         let old = session.as_ref().and_then(|old| old.to_str().ok()).unwrap_or_default();
@@ -428,11 +420,10 @@ impl Client {
         if (200..300).contains(&status) || call.any_status {
             return Attempt::Done(Answer { status, body, node: self.name(node) });
         }
-        let unknown = body["code"] == "outcome_unknown";
         let failure = Failure::problem(status, &body);
         match status {
             _ if call.final_codes.iter().any(|code| failure.has_code(code)) => Attempt::Final(failure),
-            503 if unknown && !call.repeatable => Attempt::Final(failure),
+            503 if failure.has_code("outcome_unknown") && !call.repeatable => Attempt::Final(failure),
             429 | 503 => Attempt::Again(failure),
             502 | 504 if call.repeatable => Attempt::Again(failure),
             _ => Attempt::Final(failure),

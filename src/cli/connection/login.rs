@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ciro_base::files;
 use ciro_base::secret::Secret;
+use ciro_bodies::access::Me;
 use ciro_domain::Digest;
 use ciro_domain::access::{Invitation, NodeAddresses, TokenId, TokenSecret};
 use serde_json::json;
@@ -15,6 +16,7 @@ use super::client::Call;
 use super::credential::{Credential, tidy};
 use super::login_file::{self, Login, own_file};
 use super::{advice, known_members, node_url};
+use crate::error::printable;
 use crate::error::{Failure, Kind, cannot};
 use crate::rights::invite;
 use crate::terminal::output::say;
@@ -54,9 +56,9 @@ pub async fn login(args: &Args, remote: &Remote) -> Result<(), Failure> {
 /// Stores a login if its nodes know its token, and learns the other members from them.
 pub async fn store(login: Login, path: &Path, remote: &Remote) -> Result<(), Failure> {
     let client = remote.connect(&login.urls())?.showing(Some(Credential::of_login(&login, &[])?));
-    let caller = client.call(&Call::get("/access/me")).await?.body;
+    let caller: Me = client.read(&Call::get("/access/me")).await?.body;
     // As long as no token is required, a node also answers callers with a wrong one.
-    if caller["token"].is_null() {
+    if caller.token.is_none() {
         let message = format!("{} does not know this token", login.url);
         return Err(Failure::new(Kind::Refused, message).hint("`ciro-coordinator token create` makes one"));
     }
@@ -66,7 +68,7 @@ pub async fn store(login: Login, path: &Path, remote: &Remote) -> Result<(), Fai
     let login = login.with_members(path);
     // If this fails, the next command learns them.
     drop(client.following(login.follower()).call(&Call::get("/access/me")).await);
-    let (name, rights) = (output::cell(&caller["name"]), output::cell(&caller["rights"]));
+    let (name, rights) = (output::or_dash(caller.name.as_deref()), printable(&caller.rights.join(", ")));
     say(&format!("logged in to {} as {name}, with these rights: {rights}", login.url));
     Ok(())
 }

@@ -7,7 +7,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ciro_api::award::score;
+use ciro_bodies::award::{
+    AwardBody, EvidenceBody, OfferBody, PlaceBody, ProofBody, RankingBody, TermsBody, WeightsBody, score,
+};
+use ciro_bodies::explanation::Explanation;
+use ciro_bodies::job::JobBody;
+use ciro_bodies::job_events::TransitionBody;
 use ciro_domain::jobs::job::{Cause, HISTORY_MAX};
 use ciro_domain::market::auction::{self, Evidence, Fate, ScoredBid};
 use ciro_domain::market::bid_proof::{Head, Leaf, Proof};
@@ -17,10 +22,13 @@ use ciro_domain::market::score::{BidTerms, Nearness, Policy, Scale, Weights};
 use ciro_domain::state::LIMITS;
 use ciro_domain::{JobId, Price, WorkerId};
 use ciro_mesh as mesh;
-use serde_json::{Value, json};
+use ciro_submission::escalation::EscalationBody;
+use ciro_submission::json_format::parse_time;
+use serde_json::json;
 
 use crate::Remote;
 use crate::connection::client::{Client, fresh, job_path};
+use crate::connection::typed::Typed;
 use crate::error::{Failure, Kind};
 use crate::terminal::output;
 
@@ -48,10 +56,10 @@ const RANKING_COLUMNS: &[(&str, &str)] = &[
 ];
 
 pub(crate) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result<(), Failure> {
-    let job = client.call(&fresh(&job_path(id))).await?.body;
-    let explained = client.call(&fresh(&format!("{}/explain", job_path(id)))).await?.body;
-    let awards = explained["awards"].as_array().cloned().unwrap_or_else(|| vec![explained["award"].clone()]);
-    if awards.iter().all(|award| award["evidence"].is_null()) {
+    let job = client.job(id).await?;
+    let explained: Typed<Explanation> = client.read(&fresh(&format!("{}/explain", job_path(id)))).await?;
+    let awards = explained.awards.as_deref().unwrap_or(explained.award.as_slice());
+    if awards.iter().all(|award| award.evidence.is_none()) {
         return Err(Failure::new(
             Kind::Failed,
             format!(
@@ -61,15 +69,14 @@ pub(crate) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result
             ),
         ));
     }
-    let history = explained["history"].as_array().map_or(&[][..], Vec::as_slice);
-    let mut trusted = Trusted { left_out: number(&explained["bids_left_out"]).unwrap_or(0), ..Trusted::default() };
-    let judged = awards.iter().filter(|award| !award["evidence"].is_null()).try_for_each(|award| {
-        let (deal, evidence) = shown(&job, award)?;
-        trusted.add(&evidence, deal.attempt, history)
-    });
+    let mut trusted = Trusted { left_out: explained.bids_left_out.into(), ..Trusted::default() };
+    let judged = awards
+        .iter()
+        .filter(|award| award.evidence.is_some())
+        .try_for_each(|award| trusted.add(&judge(&terms_of(&job, award)?, award)?, award.attempt, &explained.history));
     if remote.json {
         let verdict = judged.as_ref().err();
-        let (award, awards) = (&explained["award"], &explained["awards"]);
+        let (award, awards) = (&explained.raw["award"], &explained.raw["awards"]);
         output::json(&json!({
             "job_id": id,
             "verified": verdict.is_none(),
@@ -79,11 +86,11 @@ pub(crate) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result
             "awards": awards,
         }))?;
     } else {
-        for award in &awards {
-            output::list(award["evidence"]["offers"].as_array().map_or(&[], Vec::as_slice), COLUMNS)?;
-            if let Some(places) = award["ranking"]["places"].as_array() {
+        for award in awards {
+            output::list_of(award.evidence.as_ref().map_or(&[][..], |evidence| &evidence.offers), COLUMNS)?;
+            if let Some(ranking) = &award.ranking {
                 output::line("\nThe ranking by expected bills, which has decided:")?;
-                output::list(places, RANKING_COLUMNS)?;
+                output::list_of(&ranking.places, RANKING_COLUMNS)?;
             }
         }
     }
@@ -100,7 +107,6 @@ pub(crate) async fn verify(client: &Client, id: &str, remote: &Remote) -> Result
 /// What is needed to check an award, in addition to its own fields.
 pub(crate) struct AwardTerms {
     pub job: JobId,
-    pub attempt: u32,
     /// The highest price that the job offered at that time.
     pub max_price: Option<Price>,
     pub weights: Weights,
@@ -120,7 +126,7 @@ struct Trusted {
 
 impl Trusted {
     /// Counts the better bids of the award that began `attempt`. `history` is the job's history.
-    fn add(&mut self, evidence: &Evidence, attempt: u32, history: &[Value]) -> Result<(), String> {
+    fn add(&mut self, evidence: &Evidence, attempt: u32, history: &[TransitionBody]) -> Result<(), String> {
         self.bills += evidence.ranking.as_ref().map_or(0, |ranking| ranking.bids.len());
         for (worker, fate) in auction::passed_over(evidence) {
             match fate {
@@ -157,40 +163,44 @@ impl Trusted {
 }
 
 /// Whether an attempt of the job had failed on `worker` before `attempt` was awarded.
-fn has_let_down(history: &[Value], attempt: u32, worker: WorkerId) -> bool {
-    let cause = |line: &Value| serde_json::from_value::<Cause>(line["cause"].clone()).ok();
-    let awarded = |line: &&Value| cause(line) == Some(Cause::Awarded) && number(&line["attempt"]) == Some(attempt);
-    let mut before = history.iter().take_while(|line| !awarded(line));
-    before.any(|line| read(&line["worker_id"]) == Some(worker) && cause(line).is_some_and(Cause::counts_against_worker))
+fn has_let_down(history: &[TransitionBody], attempt: u32, worker: WorkerId) -> bool {
+    let cause = |line: &TransitionBody| Cause::ALL.into_iter().find(|known| line.cause.0 == known.as_str());
+    let mut before = history.iter().take_while(|line| cause(line) != Some(Cause::Awarded) || line.attempt != attempt);
+    let worker = Some(worker.to_string());
+    before.any(|line| line.worker_id == worker && cause(line).is_some_and(Cause::counts_against_worker))
 }
 
-fn shown(job: &Value, award: &Value) -> Result<(AwardTerms, Evidence), String> {
-    let unusable = |what: &str| format!("the node's answer has no valid {what}");
-    let deal = AwardTerms {
-        job: read(&job["id"]).ok_or_else(|| unusable("id"))?,
-        attempt: number(&award["attempt"]).ok_or_else(|| unusable("attempt"))?,
-        max_price: ceiling(job, award).ok_or_else(|| unusable("price_escalation"))?,
-        weights: weights(job).ok_or_else(|| unusable("policy"))?,
-    };
-    let evidence = judge(&deal, award)?;
-    Ok((deal, evidence))
+fn invalid(what: &str) -> String {
+    format!("the node's answer has no valid {what}")
+}
+
+fn terms_of(job: &JobBody, award: &AwardBody) -> Result<AwardTerms, String> {
+    let most = job.max_price.as_deref().and_then(read);
+    let max_price = ceiling(most, job.price_escalation.as_ref(), &job.queued_at, award);
+    Ok(AwardTerms {
+        job: read(&job.id).ok_or_else(|| invalid("id"))?,
+        max_price: max_price.ok_or_else(|| invalid("price_escalation"))?,
+        weights: weights(&job.policy, job.weights.as_ref()).ok_or_else(|| invalid("policy"))?,
+    })
 }
 
 /// Checks that an award follows from its evidence and that the winner signed its bid. Returns the evidence.
-pub(crate) fn judge(deal: &AwardTerms, award: &Value) -> Result<Evidence, String> {
-    let shown = |what: &str| format!("the node's answer has no valid {what}");
-    let worker: WorkerId = read(&award["worker_id"]).ok_or_else(|| shown("worker_id"))?;
-    let price: Price = read(&award["price"]).ok_or_else(|| shown("price"))?;
-    let mut evidence = evidence(&award["evidence"]).ok_or_else(|| shown("evidence"))?;
+pub(crate) fn judge(deal: &AwardTerms, award: &AwardBody) -> Result<Evidence, String> {
+    let worker: WorkerId = read(&award.worker_id).ok_or_else(|| invalid("worker_id"))?;
+    let price: Price = read(&award.price).ok_or_else(|| invalid("price"))?;
+    let shown = award.evidence.as_ref().ok_or_else(|| invalid("evidence"))?;
+    let mut evidence = evidence(shown).ok_or_else(|| invalid("evidence"))?;
     auction::verify(deal.max_price, &deal.weights, worker, price, &evidence)?;
-    if !award["ranking"].is_null() {
-        let ranking = ranking(&award["ranking"]).ok_or_else(|| shown("ranking"))?;
+    if let Some(shown) = &award.ranking {
+        let ranking = ranking(shown).ok_or_else(|| invalid("ranking"))?;
         ranking.verify(&deal.weights, &evidence)?;
         evidence.ranking = Some(ranking);
     }
-    check_scores(&award["evidence"])?;
-    let terms = evidence.offers.first().map(|offer| offer.terms).ok_or_else(|| shown("terms"))?;
-    let leaf = Leaf { job: deal.job, attempt: deal.attempt, price: terms.price, expected_ms: terms.expected_ms };
+    if shown.offers.iter().any(|offer| offer.score != score(offer.cost)) {
+        return Err("a score does not match the cost of its bid".to_owned());
+    }
+    let terms = evidence.offers.first().map(|offer| offer.terms).ok_or_else(|| invalid("terms"))?;
+    let leaf = Leaf { job: deal.job, attempt: award.attempt, price: terms.price, expected_ms: terms.expected_ms };
     let proof = evidence.proof.as_deref().ok_or("the proof that the winner signed its bid is missing")?;
     let statement = proof.statement(&leaf).ok_or("the proof does not match the winner's bid")?;
     if mesh::verify(worker, &statement, &proof.signature) {
@@ -200,117 +210,77 @@ pub(crate) fn judge(deal: &AwardTerms, award: &Value) -> Result<Evidence, String
 }
 
 /// The highest price that the job offered when it was awarded. `Some(None)` if it accepted any price.
-pub(crate) fn ceiling(job: &Value, award: &Value) -> Option<Option<Price>> {
-    let Some(most) = read(&job["max_price"]) else { return Some(None) };
-    let shown = &job["price_escalation"];
-    if shown.is_null() {
-        return Some(Some(most));
-    }
-    let (start, step, every_secs) = (read(&shown["start"])?, read(&shown["step"])?, number(&shown["every_secs"])?);
-    let at =
-        |time: &Value| time::OffsetDateTime::parse(time.as_str()?, &time::format_description::well_known::Rfc3339).ok();
-    let waited = at(&award["assigned_at"])? - at(&job["queued_at"])?;
-    let waited_ms = u64::try_from(waited.whole_milliseconds()).ok()?;
-    Some(Some(Escalation { start, step, every_secs }.ceiling(most, waited_ms)))
+pub(crate) fn ceiling(
+    max_price: Option<Price>,
+    escalation: Option<&EscalationBody>,
+    queued_at: &str,
+    award: &AwardBody,
+) -> Option<Option<Price>> {
+    let Some((most, shown)) = max_price.zip(escalation) else { return Some(max_price) };
+    let escalation = Escalation { start: read(&shown.start)?, step: read(&shown.step)?, every_secs: shown.every_secs };
+    let waited_ms = parse_time(&award.assigned_at)?.0.checked_sub(parse_time(queued_at)?.0)?;
+    Some(Some(escalation.ceiling(most, waited_ms)))
 }
 
-/// Checks that each score follows from the cost of its bid.
-fn check_scores(evidence: &Value) -> Result<(), String> {
-    let told = |offer: &Value| {
-        let cost: u32 = number(&offer["cost"])?;
-        Some(offer["score"].as_f64()? == score(cost))
+pub(crate) fn weights(policy: &str, own: Option<&WeightsBody>) -> Option<Weights> {
+    let Some(&WeightsBody { price, time, reputation, load, distance }) = own else {
+        return Policy::ALL.into_iter().find(|known| known.as_str() == policy).map(Policy::weights);
     };
-    let offers = evidence["offers"].as_array().map_or(&[][..], Vec::as_slice);
-    if offers.iter().all(|offer| told(offer) == Some(true)) {
-        Ok(())
-    } else {
-        Err("a score does not match the cost of its bid".to_owned())
-    }
+    Some(Weights { price, time, reputation, load, distance })
 }
 
-pub(crate) fn weights(job: &Value) -> Option<Weights> {
-    let own = &job["weights"];
-    if own.is_null() {
-        let name = job["policy"].as_str()?;
-        return Policy::ALL.into_iter().find(|policy| policy.as_str() == name).map(Policy::weights);
-    }
-    Some(Weights {
-        price: number(&own["price"])?,
-        time: number(&own["time"])?,
-        reputation: number(&own["reputation"])?,
-        load: number(&own["load"])?,
-        distance: number(&own["distance"])?,
-    })
-}
-
-fn evidence(shown: &Value) -> Option<Evidence> {
-    let offers = shown["offers"].as_array()?.iter().map(offer).collect::<Option<Vec<_>>>()?;
+fn evidence(shown: &EvidenceBody) -> Option<Evidence> {
     Some(Evidence {
-        scale: Scale { price: read(&shown["scale"]["price"])?, expected_ms: number(&shown["scale"]["expected_ms"])? },
-        bids: number(&shown["bids"])?,
-        offers: offers.into(),
-        proof: proof(&shown["proof"]).map(Box::new),
+        scale: Scale { price: read(&shown.scale.price)?, expected_ms: shown.scale.expected_ms },
+        bids: shown.bids,
+        offers: shown.offers.iter().map(offer).collect::<Option<_>>()?,
+        proof: shown.proof.as_ref().and_then(proof).map(Box::new),
         ..Evidence::default()
     })
 }
 
-fn offer(shown: &Value) -> Option<ScoredBid> {
-    let (worker, cost) = (read(&shown["worker_id"])?, number(&shown["cost"])?);
-    Some(ScoredBid { worker, terms: terms(shown)?, cost, fate: fate(shown)? })
+fn offer(shown: &OfferBody) -> Option<ScoredBid> {
+    let (worker, terms) = terms(&shown.terms)?;
+    Some(ScoredBid { worker, terms, cost: shown.cost, fate: fate(&shown.fate)? })
 }
 
-fn ranking(shown: &Value) -> Option<Ranking> {
-    let scale =
-        BillScale { lowest: read(&shown["lowest_millionths"])?, has_free_bid: shown["has_free_bid"].as_bool()? };
-    Some(Ranking { scale, bids: shown["places"].as_array()?.iter().map(place).collect::<Option<_>>()? })
+fn ranking(shown: &RankingBody) -> Option<Ranking> {
+    let scale = BillScale { lowest: read(&shown.lowest_millionths)?, has_free_bid: shown.has_free_bid };
+    Some(Ranking { scale, bids: shown.places.iter().map(place).collect::<Option<_>>()? })
 }
 
 /// The expected bill decides nothing, so it is not read.
-fn place(shown: &Value) -> Option<RankedBid> {
-    let (worker, cost) = (read(&shown["worker_id"])?, number(&shown["rank_cost"])?);
-    let scored = read(&shown["scored_millionths"]).filter(|it| read(&shown["scored_bill"]) == Some(units(*it)))?;
-    Some(RankedBid { worker, terms: terms(shown)?, bills: Bills { expected: 0, scored }, cost, fate: fate(shown)? })
+fn place(shown: &PlaceBody) -> Option<RankedBid> {
+    let (worker, terms) = terms(&shown.terms)?;
+    let scored = read(&shown.scored_millionths).filter(|it| read(&shown.scored_bill) == Some(units(*it)))?;
+    let bills = Bills { expected: 0, scored };
+    Some(RankedBid { worker, terms, bills, cost: shown.rank_cost, fate: fate(&shown.fate)? })
 }
 
-fn fate(shown: &Value) -> Option<Fate> {
-    Fate::ALL.into_iter().find(|known| shown["fate"] == known.as_str())
+fn fate(shown: &str) -> Option<Fate> {
+    Fate::ALL.into_iter().find(|known| known.as_str() == shown)
 }
 
-fn terms(shown: &Value) -> Option<BidTerms> {
-    Some(BidTerms {
-        price: read(&shown["price"])?,
-        expected_ms: number(&shown["expected_ms"])?,
-        load_permille: number(&shown["load_permille"])?,
-        reputation: number(&shown["reputation"])?,
-        rtt_us: number(&shown["rtt_us"]),
-        preferred: shown["preferred"].as_bool()?,
-        near: Nearness::ALL.into_iter().find(|known| shown["near"] == known.as_str())?,
-    })
+fn terms(shown: &TermsBody) -> Option<(WorkerId, BidTerms)> {
+    let TermsBody { expected_ms, load_permille, reputation, rtt_us, preferred, .. } = *shown;
+    let near = Nearness::ALL.into_iter().find(|known| shown.near == known.as_str())?;
+    let price = read(&shown.price)?;
+    Some((read(&shown.worker_id)?, BidTerms { price, expected_ms, load_permille, reputation, rtt_us, preferred, near }))
 }
 
-fn proof(shown: &Value) -> Option<Proof> {
-    let hash = |text: &Value| hex::decode(text.as_str()?.strip_prefix("0x")?).ok()?.try_into().ok();
+fn proof(shown: &ProofBody) -> Option<Proof> {
+    let ProofBody { term, seq, room, load_permille, count, place, .. } = *shown;
+    let hash = |text: &String| hex::decode(text.strip_prefix("0x")?).ok()?.try_into().ok();
     Some(Proof {
-        head: Head {
-            term: shown["term"].as_u64()?,
-            seq: shown["seq"].as_u64()?,
-            room: number(&shown["room"])?,
-            load_permille: number(&shown["load_permille"])?,
-            nonce: read(&shown["nonce"])?,
-            count: number(&shown["count"])?,
-        },
-        place: number(&shown["place"])?,
-        path: shown["path"].as_array()?.iter().map(hash).collect::<Option<Vec<_>>>()?,
-        signature: BASE64.decode(shown["signature"].as_str()?).ok()?,
+        head: Head { term, seq, room, load_permille, nonce: read(&shown.nonce)?, count },
+        place,
+        path: shown.path.iter().map(hash).collect::<Option<Vec<_>>>()?,
+        signature: BASE64.decode(&shown.signature).ok()?,
     })
 }
 
-pub(crate) fn read<T: std::str::FromStr>(value: &Value) -> Option<T> {
-    value.as_str()?.parse().ok()
-}
-
-pub(crate) fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
-    T::try_from(value.as_u64()?).ok()
+fn read<T: std::str::FromStr>(text: &str) -> Option<T> {
+    text.parse().ok()
 }
 
 #[cfg(test)]
@@ -342,8 +312,8 @@ mod tests {
         Evidence { scale: Scale { price: Price(1), expected_ms: 1 }, bids: 4, offers, ..Evidence::default() }
     }
 
-    fn line(cause: &str, attempt: u32, n: u8) -> Value {
-        json!({ "cause": cause, "attempt": attempt, "worker_id": worker(n).to_string() })
+    fn line(cause: &str, attempt: u32, n: u8) -> TransitionBody {
+        Typed::of(json!({ "cause": cause, "attempt": attempt, "worker_id": worker(n).to_string() })).unwrap().body
     }
 
     #[test]
@@ -359,7 +329,7 @@ mod tests {
 
     #[test]
     fn an_earlier_failure_must_be_in_the_jobs_history() {
-        let said = |attempt, history: &[Value]| {
+        let said = |attempt, history: &[TransitionBody]| {
             let mut trusted = Trusted::default();
             trusted.add(&evidence(&[Fate::LetDown]), attempt, history).map(|()| trusted.let_down)
         };

@@ -8,64 +8,47 @@
 
 use std::collections::BTreeSet;
 
+use ciro_bodies::batches::{self, ListBody};
+use ciro_bodies::job::{JobBody, JobList};
 use ciro_domain::basics::plural::counted;
 use ciro_domain::jobs::batches::{Entry, digest_of};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::job_list::{self, Fields};
-use crate::connection::client::{Call, Client, fresh, job_path};
+use crate::connection::client::{Client, fresh};
+use crate::connection::typed::Job;
 use crate::error::{Failure, Kind, printable};
-use crate::money::coverage::Coverage;
+use crate::money::coverage;
 use crate::terminal::output::say;
 
 /// Names that one message lists.
 const NAMED_MAX: usize = 20;
 
-/// The result of one client's last update. See `GET /batches`.
-#[derive(Deserialize)]
-pub(crate) struct List {
-    client: Option<String>,
-    is_own: bool,
-    revision: u64,
-    updated_at: String,
-    is_unfinished: bool,
-    members: usize,
-    missing: usize,
-    missing_names: Vec<String>,
-    former_names: Vec<String>,
-}
-
 /// The lists of a tag. `None` below feature level 7.
-pub(crate) struct Lists(Option<Vec<List>>);
+pub(crate) struct Lists(Option<Vec<ListBody>>);
 
 pub(crate) struct Batch {
     tag: String,
     /// In the order of their submission.
-    pub members: Vec<Value>,
+    pub members: Vec<Job>,
     /// The jobs that have left it.
-    pub former: Vec<Value>,
+    pub former: Vec<Job>,
     lists: Lists,
 }
 
 impl Lists {
     pub async fn of(client: &Client, tag: &str) -> Result<Self, Failure> {
-        let mut body = match client.call(&fresh("/batches").query("tag", tag).final_on("operation_not_available")).await
-        {
-            Err(old) if old.has_code("unknown_route") || old.has_code("operation_not_available") => {
-                return Ok(Self(None));
-            }
-            answer => answer?.body,
-        };
-        let lists = serde_json::from_value(body["batches"].take());
-        lists.map(|lists| Self(Some(lists))).map_err(|error| Failure::because("read the answer", &error))
+        let call = fresh("/batches").query("tag", tag).final_on("operation_not_available");
+        match client.read_whole::<batches::Lists>(&call).await {
+            Err(old) if old.has_code("unknown_route") || old.has_code("operation_not_available") => Ok(Self(None)),
+            answer => Ok(Self(Some(answer?.batches))),
+        }
     }
 
     /// Fails if members may only be out of reach, so that an update does not pay for them again.
     pub async fn ensure_no_lost_segment(&self, client: &Client) -> Result<(), Failure> {
         let Some(list) = self.all().iter().find(|list| list.is_own && list.missing > 0) else { return Ok(()) };
-        let coverage = client.call(&Call::get("/history/coverage")).await?.body;
-        if coverage["has_lost_segment"] != true {
+        if !coverage::fetch(client).await?.has_lost_segment {
             return Ok(());
         }
         let what = format!(
@@ -81,7 +64,7 @@ impl Lists {
         self.0.as_ref().map(|lists| lists.iter().find(|list| list.is_own).map_or(0, |list| list.revision))
     }
 
-    fn all(&self) -> &[List] {
+    fn all(&self) -> &[ListBody] {
         self.0.as_deref().unwrap_or_default()
     }
 
@@ -91,19 +74,27 @@ impl Lists {
 }
 
 /// The name of a member's output.
-pub(crate) fn name_of(job: &Value) -> Option<&str> {
-    job["in_batch"]["name"].as_str().or(job["name"].as_str()).filter(|name| !name.is_empty())
+pub(crate) fn name_of(job: &Job) -> Option<&str> {
+    chosen_name(job).or(job.name.as_deref()).filter(|name| !name.is_empty())
+}
+
+/// Only if an update has chosen the job.
+fn chosen_name(job: &Job) -> Option<&str> {
+    job.in_batch.as_ref()?.name.as_deref()
+}
+
+fn why_outdated(job: &JobBody) -> Option<&str> {
+    job.in_batch.as_ref()?.outdated.as_deref()
 }
 
 /// For a parent that is named by itself. That may be meant, so it is no error.
 pub(crate) async fn warn_if_stale(client: &Client, id: &str) {
-    let Ok(job) = client.call(&fresh(&job_path(id))).await else { return };
-    let Some(tag) = job.body["tags"][0].as_str() else { return };
-    let Ok(list) = client.call(&fresh("/jobs").query("tag", tag).query("id", id)).await else { return };
-    let member = &list.body["jobs"][0];
-    let outdated =
-        member["in_batch"]["outdated"].as_str().map(|why| format!("is outdated, because {}", printable(why)));
-    if let Some(what) = outdated.or((member["replaced"] == true).then(|| "has left its batch".to_owned())) {
+    let Ok(job) = client.job(id).await else { return };
+    let Some(tag) = job.tags.first() else { return };
+    let Ok(list) = client.read::<JobList>(&fresh("/jobs").query("tag", tag).query("id", id)).await else { return };
+    let Some(member) = list.jobs.first() else { return };
+    let outdated = why_outdated(member).map(|why| format!("is outdated, because {}", printable(why)));
+    if let Some(what) = outdated.or((member.replaced == Some(true)).then(|| "has left its batch".to_owned())) {
         say(&format!("warning: the parent {id} {what}. For a current one, first update the batch {tag:?}"));
     }
 }
@@ -123,7 +114,7 @@ impl Batch {
             let jobs = job_list::filtered(client, ("tag", tag), ("state", "all"), fields).await?;
             let lists = Lists::of(client, tag).await?;
             if lists.revisions() == before.revisions() {
-                let (former, members) = jobs.into_iter().partition(|job| job["replaced"] == true);
+                let (former, members) = jobs.into_iter().partition(|job| job.replaced == Some(true));
                 return Ok(Self { tag: tag.to_owned(), members, former, lists });
             }
             before = lists;
@@ -151,16 +142,16 @@ impl Batch {
             return Err(self.failure(list, what, "wait for that update, or repeat it"));
         }
         // A job may also have a wider tag, such as that of a project, which no update is meant for.
-        let is_own = |job: &Value| job["tags"][0] == *self.tag || job["in_batch"]["name"].is_string();
+        let is_own = |job: &Job| job.tags.first() == Some(&self.tag) || chosen_name(job).is_some();
         let Some(sentence) = self.outdated(is_own) else { return Ok(()) };
         let hint = format!("update each outdated stage in its order, and last this one: {}", self.update_command());
         Err(Failure::new(Kind::Refused, sentence).hint(hint))
     }
 
     /// `None` if none of the members that count is outdated.
-    fn outdated(&self, counts: impl Fn(&Value) -> bool) -> Option<String> {
+    fn outdated(&self, counts: impl Fn(&Job) -> bool) -> Option<String> {
         let members = self.members.iter().filter(|job| counts(job));
-        let reasons: Vec<&str> = members.filter_map(|job| job["in_batch"]["outdated"].as_str()).collect();
+        let reasons: Vec<&str> = members.filter_map(|job| why_outdated(job)).collect();
         let (jobs, why) = (counted(reasons.len(), "job"), printable(reasons.first()?));
         Some(format!("the batch {:?} has {jobs} with outdated inputs, because {why}", self.tag))
     }
@@ -184,9 +175,9 @@ impl Batch {
     pub async fn warn(&self, client: &Client) {
         self.outdated(|_| true).inspect(|sentence| say(&format!("warning: {sentence}")));
         // The cluster knows only the members that an update has chosen, and none that have joined after it.
-        let are_chosen = self.members.iter().all(|job| job["in_batch"]["name"].is_string());
+        let are_chosen = self.members.iter().all(|job| chosen_name(job).is_some());
         let may_lack = |before: &String| !are_chosen || self.lists.all().iter().any(|list| list.updated_at < *before);
-        if let Some(before) = Coverage::of(client).await.ok().and_then(|it| it.on_nodes_since).filter(may_lack) {
+        if let Some(before) = coverage::fetch(client).await.ok().and_then(|it| it.on_nodes_since).filter(may_lack) {
             say(&format!(
                 "warning: jobs that ended before {before} may have been removed, and are then missing from the batch \
                  {:?}. The cluster knows only the members that `job submit --update` has chosen",
@@ -195,7 +186,7 @@ impl Batch {
         }
     }
 
-    fn failure(&self, list: &List, what: &str, repair: &str) -> Failure {
+    fn failure(&self, list: &ListBody, what: &str, repair: &str) -> Failure {
         let client = list.client.as_deref().filter(|_| !list.is_own);
         let whose = client.map(|client| format!(" of the client {}", printable(client))).unwrap_or_default();
         let failure = Failure::new(Kind::Refused, format!("the batch {:?}{whose} {what}", self.tag));
@@ -209,7 +200,7 @@ impl Batch {
     /// The names that only former members had, or that members had before an update.
     pub fn former_names(&self) -> BTreeSet<&str> {
         let listed = self.lists.all().iter().flat_map(|list| &list.former_names).map(String::as_str);
-        let of_jobs = self.former.iter().chain(&self.members).filter_map(|job| job["name"].as_str());
+        let of_jobs = self.former.iter().chain(&self.members).filter_map(|job| job.name.as_deref());
         let current: BTreeSet<&str> = self.members.iter().filter_map(name_of).collect();
         listed.chain(of_jobs).filter(|name| !current.contains(name)).collect()
     }
@@ -217,13 +208,12 @@ impl Batch {
     /// The `stages` of a job that is made from this batch: those of its members, and the batch itself.
     pub fn stages(&self) -> Vec<Value> {
         let Some(revision) = self.lists.revision() else { return vec![] };
-        let entry = |job: &Value| {
-            Some(Entry { job: job["id"].as_str()?.parse().ok()?, name: name_of(job).unwrap_or_default().into() })
-        };
+        let entry =
+            |job: &Job| Some(Entry { job: job.id.parse().ok()?, name: name_of(job).unwrap_or_default().into() });
         let mut entries: Vec<Entry> = self.members.iter().filter_map(entry).collect();
         entries.sort_unstable();
-        let current = self.members.iter().filter(|job| job["in_batch"]["outdated"].is_null());
-        let earlier = current.filter_map(|job| job["in_batch"]["stages"].as_array()).flatten().cloned();
+        let places = self.members.iter().flat_map(|job| &job.in_batch).filter(|place| place.outdated.is_none());
+        let earlier = places.flat_map(|place| &place.stages).flatten().map(|stage| json!(stage));
         earlier.chain([json!({"tag": self.tag, "revision": revision, "members": digest_of(&entries)})]).collect()
     }
 }

@@ -3,19 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use serde_json::Value;
+use crate::error::printable;
+use crate::terminal::output::say;
 
-use crate::terminal::output::{cell, say};
-
-/// The warnings about checkpoints in a job, its explanation or its result.
-pub fn warnings(answer: &Value) -> Vec<String> {
-    answer["checkpoint_warnings"].as_array().into_iter().flatten().map(cell).collect()
-}
-
-/// Prints each of these [`warnings`], unless this command has printed it before.
-pub fn warn(id: &str, answer: &Value) {
+/// Prints the warnings in a job, its explanation or its result, unless this command has printed them before.
+pub fn warn(id: &str, warnings: &Option<Vec<String>>) {
     static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    for warning in warnings(answer).iter().map(|warning| format!("warning: job {id}: {warning}")) {
+    for warning in warnings.iter().flatten().map(|warning| format!("warning: job {id}: {}", printable(warning))) {
         if SAID.lock().is_ok_and(|mut said| said.insert(warning.clone())) {
             say(&warning);
         }

@@ -11,16 +11,17 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_base::operator_files::read_text;
 use ciro_blobs::outputs::NOTICE;
+use ciro_bodies::job_result::ResultBody;
 
 use ciro_base::files::parent;
 use ciro_base::hash::Hasher;
 use ciro_blobs::archive;
 use ciro_domain::Digest;
-use serde_json::Value;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::Remote;
 use crate::connection::client::{Client, fresh, job_path};
+use crate::connection::typed::Typed;
 use crate::error::{Failure, Kind, cannot};
 use crate::terminal::output;
 use crate::terminal::terminal_text::indented;
@@ -39,24 +40,24 @@ pub async fn result(client: &Client, id: &str, to: Option<PathBuf>, raw: bool, r
     deliver(client, id, &read_result(client, id).await?, to.as_deref(), raw, remote).await
 }
 
-pub(crate) async fn read_result(client: &Client, id: &str) -> Result<Value, Failure> {
-    Ok(client.call(&fresh(&format!("{}/result", job_path(id)))).await?.body)
+pub(crate) async fn read_result(client: &Client, id: &str) -> Result<Typed<ResultBody>, Failure> {
+    client.read(&fresh(&format!("{}/result", job_path(id)))).await
 }
 
 /// Writes the output of a result to a file, or else to standard output.
 pub(crate) async fn deliver(
     client: &Client,
     id: &str,
-    result: &Value,
+    result: &Typed<ResultBody>,
     to: Option<&Path>,
     raw: bool,
     remote: &Remote,
 ) -> Result<(), Failure> {
     if remote.json && to.is_none() {
-        return output::json(result);
+        return output::json(&result.raw);
     }
     Wanted::of(id, result)?.write_to(client, to, raw).await?;
-    if remote.json { output::json(result) } else { Ok(()) }
+    if remote.json { output::json(&result.raw) } else { Ok(()) }
 }
 
 /// Creates the directory for the outputs, before the job costs time and money.
@@ -80,16 +81,16 @@ pub(crate) struct Wanted {
 }
 
 impl Wanted {
-    pub fn of(id: &str, result: &Value) -> Result<Self, Failure> {
+    pub fn of(id: &str, result: &ResultBody) -> Result<Self, Failure> {
         let nonsense = || Failure::new(Kind::Failed, "the node's answer has neither an output nor a reference to one");
-        let sha256 = result["output_sha256"].as_str().ok_or_else(nonsense)?.to_owned();
+        let sha256 = Some(result.output_sha256.clone()).filter(|it| !it.is_empty()).ok_or_else(nonsense)?;
         let path = format!("{}/output", job_path(id));
-        super::checkpoint_warnings::warn(id, result);
-        if let Some(encoded) = result["output"].as_str() {
+        super::checkpoint_warnings::warn(id, &result.checkpoint_warnings);
+        if let Some(encoded) = &result.output {
             let bytes = BASE64.decode(encoded).map_err(|error| Failure::because("decode output", &error))?;
             return Ok(Self { path, sha256, size: bytes.len() as u64, inline: Some(bytes), shows_progress: false });
         }
-        let size = result["output_ref"]["size"].as_u64().ok_or_else(nonsense)?;
+        let size = result.output_ref.as_ref().ok_or_else(nonsense)?.size;
         Ok(Self { path, sha256, inline: None, size, shows_progress: true })
     }
 

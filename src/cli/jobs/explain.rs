@@ -1,12 +1,16 @@
 //! `job explain` for people: why a job is where it is in sentences, then tables of its attempts, bids and workers.
 
+use ciro_bodies::award::PlaceBody;
+use ciro_bodies::explanation::{Explanation, MisfitBody, PriceBody, WorkerFit};
 use serde_json::{Value, json};
 
 use crate::cluster::share;
 use crate::connection::client::Client;
+use crate::connection::typed::Typed;
 use crate::error::Failure;
+use crate::error::printable;
 use crate::money::amounts;
-use crate::terminal::output::{self, at, cell, counted};
+use crate::terminal::output::{self, counted};
 use crate::terminal::screen;
 use crate::terminal::terminal_text::indented;
 
@@ -61,16 +65,17 @@ const WORKERS_WITH_GPUS: &[(&str, &str)] = &[
     ("name", "name"),
 ];
 
-pub(crate) async fn show(answer: &Value, client: &Client) -> Result<(), Failure> {
-    let answer = &if screen::is_terminal() { with_names(answer, &answer["worker_names"]) } else { answer.clone() };
+pub(crate) async fn show(answer: Value, client: &Client) -> Result<(), Failure> {
+    let answer = if screen::is_terminal() { with_names(&answer, &answer["worker_names"]) } else { answer };
+    let answer: &Explanation = &Typed::of(answer)?.body;
     for sentence in sentences(answer) {
         output::paragraph(&if screen::is_terminal() { screen::short_ids(&sentence) } else { sentence })?;
     }
-    table("Waits for", items(answer, "awaited_jobs"), &[("job", "id"), ("type", "type"), ("state", "state")])?;
-    table("Attempts", items(answer, "attempts"), if screen::is_terminal() { ATTEMPTS_ON_SCREEN } else { ATTEMPTS })?;
-    table("Runs of this round", items(answer, "runs"), RUNS)?;
-    table("Best bids", items(answer, "award.ranking.places"), BILLS)?;
-    table("Bids of the last round", items(answer, "last_round.lost"), BIDS)?;
+    table("Waits for", &answer.awaited_jobs, &[("job", "id"), ("type", "type"), ("state", "state")])?;
+    table("Attempts", &answer.attempts, if screen::is_terminal() { ATTEMPTS_ON_SCREEN } else { ATTEMPTS })?;
+    table("Runs of this round", answer.runs.as_deref().unwrap_or_default(), RUNS)?;
+    table("Best bids", places(answer), BILLS)?;
+    table("Bids of the last round", answer.last_round.as_ref().map_or(&[][..], |round| &round.lost), BIDS)?;
     show_workers(answer)?;
     if waits_for_other_jobs(answer)
         && let Some(shares) = share::fetch(client).await
@@ -91,56 +96,52 @@ fn with_names(value: &Value, names: &Value) -> Value {
     }
 }
 
-fn show_workers(answer: &Value) -> Result<(), Failure> {
-    let workers: Vec<Value> = items(answer, "workers").iter().map(|it| worker(it, &answer["worker_names"])).collect();
-    let mut columns =
-        if workers.iter().any(|it| it["gpus"].is_object()) { WORKERS_WITH_GPUS } else { WORKERS }.to_vec();
-    columns.retain(|(_, path)| *path != "name" || workers.iter().any(|it| it["name"].is_string()));
-    table("Workers", &workers, &columns)?;
-    match answer["workers_omitted"].as_u64() {
-        None | Some(0) => Ok(()),
-        Some(more) => output::line(&format!("and {}", counted(more, "other worker"))),
+fn show_workers(Explanation { workers, worker_names, workers_omitted, .. }: &Explanation) -> Result<(), Failure> {
+    let name = |it: &WorkerFit| worker_names.get(&it.worker_id);
+    let mut columns = if workers.iter().any(|it| it.gpus.is_some()) { WORKERS_WITH_GPUS } else { WORKERS }.to_vec();
+    columns.retain(|(_, path)| *path != "name" || workers.iter().any(|it| name(it).is_some()));
+    table("Workers", &Vec::from_iter(workers.iter().map(|it| worker(it, name(it)))), &columns)?;
+    if *workers_omitted == 0 {
+        Ok(())
+    } else {
+        output::line(&format!("and {}", counted(workers_omitted, "other worker")))
     }
 }
 
 /// Whether the job waits for its limit, or for the GPUs or other resources that running jobs hold.
-fn waits_for_other_jobs(answer: &Value) -> bool {
-    let lacks_room = |worker: &Value| worker["eligible"] != true || worker["lacks_now"].is_string();
-    let workers = items(answer, "workers");
-    match answer["reason"].as_str() {
-        Some("waiting_for_resources" | "waiting_for_limit") => true,
-        Some("in_auction") => {
-            workers.iter().all(lacks_room) && workers.iter().any(|it| it["gpus"]["held"].as_u64() > Some(0))
-        }
+fn waits_for_other_jobs(answer: &Explanation) -> bool {
+    let lacks_room = |worker: &WorkerFit| !worker.eligible || worker.lacks_now.is_some();
+    let holds_gpus = |worker: &WorkerFit| worker.gpus.as_ref().is_some_and(|gpus| gpus.held > 0);
+    match answer.reason.as_str() {
+        "waiting_for_resources" | "waiting_for_limit" => true,
+        "in_auction" => answer.workers.iter().all(lacks_room) && answer.workers.iter().any(holds_gpus),
         _ => false,
     }
 }
 
-fn items<'a>(answer: &'a Value, path: &str) -> &'a [Value] {
-    at(answer, path).as_array().map_or(&[], Vec::as_slice)
+fn places(answer: &Explanation) -> &[PlaceBody] {
+    answer.award.as_ref().and_then(|award| award.ranking.as_ref()).map_or(&[], |ranking| &ranking.places)
 }
 
 /// A table under a title; nothing if it would be empty.
-fn table(title: &str, items: &[Value], columns: &[(&str, &str)]) -> Result<(), Failure> {
+fn table(title: &str, items: &[impl serde::Serialize], columns: &[(&str, &str)]) -> Result<(), Failure> {
     if items.is_empty() {
         return Ok(());
     }
     output::line(&format!("\n{title}:"))?;
-    output::list(items, columns)
+    output::list_of(items, columns)
 }
 
-pub(crate) fn reason(answer: &Value) -> String {
-    let detail = sentence(&indented(answer["detail"].as_str().unwrap_or_default()));
-    amounts::in_reason(answer["reason"].as_str().unwrap_or_default(), &detail, &std::io::stdout())
+pub(crate) fn reason(answer: &Explanation) -> String {
+    amounts::in_reason(&answer.reason, &sentence(&indented(&answer.detail)), &std::io::stdout())
 }
 
-fn sentences(answer: &Value) -> Vec<String> {
-    let first = format!("Job {} is {}.", cell(&answer["job_id"]), cell(&answer["state"]));
-    let changes = items(answer, "changes").iter().map(|change| sentence(&cell(&change["detail"])));
+fn sentences(answer: &Explanation) -> Vec<String> {
+    let first = printable(&format!("Job {} is {}.", answer.job_id, answer.state));
+    let changes = answer.changes.iter().map(|change| sentence(&printable(&change.detail)));
     // The reason of a job that waits for other jobs has its turn among them.
     let is_place_needless =
-        waits_for_other_jobs(answer) || (screen::is_terminal() && answer["reason"] == "no_worker_fits");
-
+        waits_for_other_jobs(answer) || (screen::is_terminal() && answer.reason == "no_worker_fits");
     let told = [
         Some(first),
         Some(reason(answer)),
@@ -149,7 +150,7 @@ fn sentences(answer: &Value) -> Vec<String> {
         trial(answer),
         left_out(answer),
         queue_position(answer).filter(|_| !is_place_needless),
-        price(answer).map(|text| amounts::in_text(&text)),
+        answer.price.as_ref().map(|offer| amounts::in_text(&price(offer))),
     ];
     told.into_iter().flatten().chain(changes).chain(leader(answer)).collect()
 }
@@ -162,93 +163,90 @@ fn sentence(clause: &str) -> String {
 }
 
 /// The history does not say which of the two it was.
-fn handed_back(answer: &Value) -> Option<String> {
-    let is_handed_back = |it: &&Value| it["outcome"] == "declined" && it["started_at"].is_string();
-    let attempt = cell(&items(answer, "attempts").iter().rfind(is_handed_back)?["attempt"]);
+fn handed_back(answer: &Explanation) -> Option<String> {
+    let attempt = answer.attempts.iter().rfind(|it| it.outcome == "declined" && it.started_at.is_some())?.attempt;
     Some(format!("Attempt {attempt} was preempted, or stopped by its worker's owner. That is no failure."))
 }
 
 /// What the job costs. The runs of a job with redundancy have prices of their own.
-fn award(answer: &Value) -> Option<String> {
-    let price = at(answer, "award.price").as_str().filter(|_| answer["runs"].is_null()).map(amounts::in_text)?;
-    let bids = at(answer, "award.evidence.bids").as_u64().map(|bids| format!(", from {}", counted(bids, "bid")));
-    let hourly_part = at(answer, "award.hourly_part").as_str().map(amounts::in_text);
+fn award(answer: &Explanation) -> Option<String> {
+    let award = answer.award.as_ref().filter(|_| answer.runs.is_none())?;
+    let bids = award.evidence.as_ref().map(|evidence| format!(", from {}", counted(evidence.bids, "bid")));
+    let hourly_part = award.hourly_part.as_deref().map(amounts::in_text);
     let hourly = hourly_part.map(|part| format!(" Of that, {part} is charged only for the time used."));
+    let price = amounts::in_text(&award.price);
     Some(format!("Its price is {price}{}.{}", bids.unwrap_or_default(), hourly.unwrap_or_default()))
 }
 
 /// Why a worker has won although another one was expected to be cheaper.
-fn trial(answer: &Value) -> Option<String> {
-    let bill = |place: &Value, name: &str| place[name].as_str()?.parse::<u128>().ok();
-    let (won, others) = items(answer, "award.ranking.places").split_first()?;
-    let (expected, hoped) = (bill(won, "expected_bill")?, bill(won, "scored_bill")?);
-    let is_tried = |it: &Value| bill(it, "expected_bill") < Some(expected) && bill(it, "scored_bill") > Some(hoped);
-    let hoped = amounts::in_text(&hoped.to_string());
+fn trial(answer: &Explanation) -> Option<String> {
+    let bill = |text: &str| text.parse::<u128>().ok();
+    let (won, others) = places(answer).split_first()?;
+    let (expected, hoped) = (bill(&won.expected_bill)?, bill(&won.scored_bill)?);
+    let is_tried = |it: &PlaceBody| bill(&it.expected_bill) < Some(expected) && bill(&it.scored_bill) > Some(hoped);
+    let hoped = amounts::in_text(&won.scored_bill);
     others.iter().any(is_tried).then(|| format!("It was a trial: the leader hoped for a bill of {hoped}."))
 }
 
-fn left_out(answer: &Value) -> Option<String> {
-    let bids = answer["bids_left_out"].as_u64().filter(|bids| *bids > 0)?;
+fn left_out(answer: &Explanation) -> Option<String> {
+    let bids = Some(answer.bids_left_out).filter(|bids| *bids > 0)?;
     let whose = if bids == 1 { "Its worker" } else { "One of their workers" };
-    let why = answer["bids_left_out_because"].as_str().map(|why| format!(" {whose} lost because {}.", indented(why)));
+    let why = answer.bids_left_out_because.as_ref().map(|why| format!(" {whose} lost because {}.", indented(why)));
     Some(format!("The leader left out {}.{}", counted(bids, "other bid"), why.unwrap_or_default()))
 }
 
-fn queue_position(answer: &Value) -> Option<String> {
-    let (ahead, length) = (answer["queue_position"].as_u64()?, answer["queue_length"].as_u64()?);
-    let least = if answer["queue_position_exact"] == false { "At least " } else { "" };
-    Some(match ahead {
-        0 if least.is_empty() => format!("It is the first of {} in the queue.", counted(length, "job")),
-        1 => format!("{least}1 of {} in the queue is served before it.", counted(length, "job")),
-        _ => format!("{least}{ahead} of {} in the queue are served before it.", counted(length, "job")),
+fn queue_position(answer: &Explanation) -> Option<String> {
+    let least = if answer.queue_position_exact { "" } else { "At least " };
+    let all = counted(answer.queue_length, "job");
+    Some(match answer.queue_position? {
+        0 if least.is_empty() => format!("It is the first of {all} in the queue."),
+        1 => format!("{least}1 of {all} in the queue is served before it."),
+        ahead => format!("{least}{ahead} of {all} in the queue are served before it."),
     })
 }
 
-fn price(answer: &Value) -> Option<String> {
-    let text = |key: &str| at(answer, "price")[key].as_str();
-    let Some(offered) = text("offered") else {
-        return answer["price"].is_object().then(|| "It pays any price.".to_owned());
-    };
-    let rises = text("max_price").zip(text("reaches_max_at")).filter(|(most, _)| *most != offered);
+fn price(PriceBody { offered, max_price, reaches_max_at, would_do, would_do_at }: &PriceBody) -> String {
+    let Some(offered) = offered else { return "It pays any price.".to_owned() };
+    let rises = max_price.as_ref().zip(reaches_max_at.as_ref()).filter(|(most, _)| *most != offered);
     let rises = rises.map(|(most, from)| format!(", and {most} from {from}")).unwrap_or_default();
-    let enough = text("would_do").map(|enough| match text("would_do_at") {
+    let enough = would_do.as_ref().map(|enough| match would_do_at {
         Some(from) => format!(" A worker would run it for {enough}, which it offers from {from}."),
         None => format!(" A worker would run it for {enough}."),
     });
-    Some(format!("It offers up to {offered}{rises}.{}", enough.unwrap_or_default()))
+    format!("It offers up to {offered}{rises}.{}", enough.unwrap_or_default())
 }
 
 /// Where to learn what this answer lacks.
-fn leader(answer: &Value) -> Option<String> {
-    let leader = answer["ask_node"].as_str()?;
-    Some(format!("Only the leader, node {leader}, knows more: {}.", cell(&answer["unjudged"])))
+fn leader(answer: &Explanation) -> Option<String> {
+    let leader = answer.ask_node.as_ref()?;
+    Some(printable(&format!("Only the leader, node {leader}, knows more: {}.", answer.unjudged.join(", "))))
 }
 
-fn worker(worker: &Value, names: &Value) -> Value {
-    let lack = |lack: &Value| {
-        let [requirement, wanted, offered] = ["requirement", "wanted", "offered"].map(|key| cell(&lack[key]));
-        if requirement == "ready" || requirement == "own_rules" {
-            return offered;
-        }
-        format!("{requirement}: needs {wanted}, has {offered}")
+fn worker(worker: &WorkerFit, name: Option<&String>) -> Value {
+    let lack = |MisfitBody { requirement, wanted, offered }: &MisfitBody| match requirement.as_str() {
+        "ready" | "own_rules" => offered.clone(),
+        _ => format!("{requirement}: needs {wanted}, has {offered}"),
     };
-    let unknown = (worker["own_answer"] == "not_known").then(|| "not known".to_owned());
-    let in_use = worker.get("lacks_now").map(cell);
-    let lacks: Vec<String> = items(worker, "misfits").iter().map(lack).chain(in_use).chain(unknown).collect();
+    let unknown = (worker.own_answer.as_deref() == Some("not_known")).then(|| "not known".to_owned());
+    let lacks: Vec<String> = worker.misfits.iter().map(lack).chain(worker.lacks_now.clone()).chain(unknown).collect();
     json!({
-        "id": worker["worker_id"],
-        "state": worker["state"],
-        "may_bid": if worker["eligible"] == true { "yes" } else { "no" },
-        "room": worker["room"],
-        "gpus": worker["gpus"],
-        "name": names[worker["worker_id"].as_str().unwrap_or_default()],
-        "lacks": if lacks.is_empty() { Value::Null } else { lacks.join("; ").into() },
+        "id": worker.worker_id,
+        "state": worker.state,
+        "may_bid": if worker.eligible { "yes" } else { "no" },
+        "room": worker.room,
+        "gpus": worker.gpus,
+        "name": name,
+        "lacks": (!lacks.is_empty()).then(|| lacks.join("; ")),
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read<T: serde::de::DeserializeOwned>(answer: Value) -> T {
+        Typed::of(answer).unwrap().body
+    }
 
     #[test]
     fn a_job_that_waits_is_told_of_in_sentences() {
@@ -262,7 +260,7 @@ mod tests {
             "ask_node": "n2", "unjudged": ["bids"],
         });
         assert_eq!(
-            sentences(&answer),
+            sentences(&read(answer)),
             [
                 "Job j1 is pending.",
                 "None of 2 workers meets the job's requirements.",
@@ -281,13 +279,14 @@ mod tests {
             "queue_length": 0, "price": null, "award": {"price": "7", "evidence": {"bids": 1}},
         });
         let told = ["Job j1 is completed.", "Attempt 1 brought the result.", "Its price is 7, from 1 bid."];
-        assert_eq!(sentences(&answer), told);
+        assert_eq!(sentences(&read(answer)), told);
     }
 
     #[test]
     fn only_an_attempt_that_was_declined_after_its_start_was_handed_back() {
-        let told =
-            |at: Value| handed_back(&json!({"attempts": [{"attempt": 1, "outcome": "declined", "started_at": at}]}));
+        let told = |at: Value| {
+            handed_back(&read(json!({"attempts": [{"attempt": 1, "outcome": "declined", "started_at": at}]})))
+        };
         assert!(told("T0".into()).unwrap().starts_with("Attempt 1 was preempted"));
         assert_eq!(told(Value::Null), None);
     }
@@ -295,14 +294,14 @@ mod tests {
     #[test]
     fn what_a_worker_lacks_is_in_words() {
         let told = worker(
-            &json!({
+            &read(json!({
                 "worker_id": "w1", "state": "online", "eligible": false, "room": 2,
                 "misfits": [{"requirement": "min_ram_gb", "wanted": "64000 MB", "offered": "32000 MB"}],
-            }),
-            &Value::Null,
+            })),
+            None,
         );
         assert_eq!(told["lacks"], "min_ram_gb: needs 64000 MB, has 32000 MB");
         assert_eq!((&told["may_bid"], &told["room"]), (&json!("no"), &json!(2)));
-        assert_eq!(worker(&json!({"eligible": true, "misfits": []}), &Value::Null)["lacks"], Value::Null);
+        assert_eq!(worker(&read(json!({"eligible": true})), None)["lacks"], Value::Null);
     }
 }

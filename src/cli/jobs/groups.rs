@@ -4,18 +4,21 @@
 
 use std::time::Duration;
 
+use ciro_bodies::batches::Changed;
+use ciro_domain::JobState;
 use ciro_domain::basics::plural::counted_as;
 use futures::{StreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::batch::{self, Batch};
-use super::job_list::{COLUMNS, Fields, Group, filtered};
-use super::wait::{Limit, is_final, judge, wait_for};
+use super::job_list::{COLUMNS, Fields, Group, filtered, row};
+use super::wait::{Limit, judge, wait_for};
 use crate::Remote;
-use crate::connection::client::{Call, Client, fresh, job_path};
+use crate::connection::client::{Call, Client, job_path};
+use crate::connection::typed::Job;
 use crate::error::{Failure, Kind};
-use crate::money::bill::{self, Bill};
-use crate::money::coverage::{Coverage, warn_of_removed_jobs};
+use crate::money::bill::Bill;
+use crate::money::coverage::{self, warn_of_removed_jobs};
 use crate::submit::submission_log::interrupted;
 use crate::terminal::output::{self, say};
 
@@ -59,15 +62,15 @@ impl Selection {
 /// # Errors
 ///
 /// Also if there is none, since its name is then probably misspelt.
-pub(crate) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -> Result<Vec<Value>, Failure> {
+pub(crate) async fn all_of(client: &Client, group: Group<'_>, remote: &Remote) -> Result<Vec<Job>, Failure> {
     let mut jobs = filtered(client, group, ("state", "all"), Fields::of(remote)).await?;
-    jobs.retain(|job| job["replaced"] != true);
+    jobs.retain(|job| job.replaced != Some(true));
     without_checks(jobs, group)
 }
 
-pub(crate) fn without_checks(mut jobs: Vec<Value>, group: Group<'_>) -> Result<Vec<Value>, Failure> {
+pub(crate) fn without_checks(mut jobs: Vec<Job>, group: Group<'_>) -> Result<Vec<Job>, Failure> {
     // A client's checks are not its work. A bill finds them by the jobs that they have checked.
-    jobs.retain(|job| job["check_of"].is_null());
+    jobs.retain(|job| job.check_of.is_none());
     let none = || Failure::new(Kind::Refused, format!("no job has the {} {:?}", group.0, group.1));
     if jobs.is_empty() { Err(none()) } else { Ok(jobs) }
 }
@@ -88,8 +91,8 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
         Some(group) => {
             let jobs = filtered(client, group, filter, Fields::of(remote)).await?;
             let applies =
-                |job: &&Value| job["check_of"].is_null() && (change == Change::Cancel || job["replaced"] != true);
-            jobs.iter().filter(applies).map(|job| output::cell(&job["id"])).collect()
+                |job: &&Job| job.check_of.is_none() && (change == Change::Cancel || job.replaced != Some(true));
+            jobs.iter().filter(applies).map(|job| job.id()).collect()
         }
         None => jobs.ids.clone(),
     };
@@ -104,7 +107,7 @@ pub async fn change(client: &Client, jobs: &Selection, change: Change, remote: &
     let one = async |id: &String| {
         let changed = if change == Change::Cancel { cancel(client, id).await } else { retry(client, id).await };
         bar.inc(1);
-        changed.map(|job| if remote.json { job } else { json!(format!("{id} {}", output::cell(&job["state"]))) })
+        changed.map(|job| if remote.json { job.raw } else { json!(format!("{id} {}", job.state.as_str())) })
     };
     let answers: Vec<_> = stream::iter(&ids).map(one).buffered(AT_ONCE).collect().await;
     bar.finish_and_clear();
@@ -151,31 +154,29 @@ async fn cancel_children_first(client: &Client, jobs: &Selection) -> Result<(), 
             Some((name, value)) => call.query(name, value),
             None => call.body(json!({"ids": jobs.ids})),
         };
-        let answer = client.call(&cursor.iter().fold(call, |call, cursor| call.query("cursor", cursor))).await?;
-        let Some(next) = answer.body["next_cursor"].as_str() else { return Ok(()) };
-        cursor = Some(next.to_owned());
+        let answer: Changed = client.read(&cursor.iter().fold(call, |call, it| call.query("cursor", it))).await?.body;
+        let Some(next) = answer.next_cursor else { return Ok(()) };
+        cursor = Some(next);
     }
 }
 
 /// Cancels a job and returns it.
-pub(crate) async fn cancel(client: &Client, id: &str) -> Result<Value, Failure> {
-    let answer = match client.call(&Call::delete(job_path(id))).await {
+pub(crate) async fn cancel(client: &Client, id: &str) -> Result<Job, Failure> {
+    match client.read(&Call::delete(job_path(id))).await {
         // If the first attempt had its effect, its repetition is refused. So the state of the job decides.
         Err(refused) if refused.kind == Kind::Refused => {
-            let now = client.call(&fresh(&job_path(id))).await;
-            now.ok().filter(|job| job.body["state"] == "cancelled").ok_or(refused)?
+            client.job(id).await.ok().filter(|job| job.state == JobState::Cancelled).ok_or(refused)
         }
-        answer => answer?,
-    };
-    Ok(answer.body)
+        answer => answer,
+    }
 }
 
-async fn retry(client: &Client, id: &str) -> Result<Value, Failure> {
-    Ok(client.call(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await?.body)
+async fn retry(client: &Client, id: &str) -> Result<Job, Failure> {
+    client.read(&Call::post(format!("{}/retry", job_path(id))).idempotent()).await
 }
 
 /// The selected jobs, except those that are named by their ids.
-async fn members(client: &Client, jobs: &Selection, remote: &Remote) -> Result<Vec<Value>, Failure> {
+async fn members(client: &Client, jobs: &Selection, remote: &Remote) -> Result<Vec<Job>, Failure> {
     Ok(match (jobs.tag(), jobs.group()) {
         (Some(tag), _) => Batch::read(client, tag, Fields::of(remote)).await?.whole(client).await?.members,
         (None, Some(group)) => all_of(client, group, remote).await?,
@@ -190,8 +191,8 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
             Err(failure) => limit.outlast(failure).await?,
         }
     };
-    let (mut ended, unfinished): (Vec<Value>, Vec<Value>) = listed.into_iter().partition(is_final);
-    let waiting = unfinished.iter().map(|job| (output::cell(&job["id"]), job["submitted_index"].as_u64()));
+    let (mut ended, unfinished): (Vec<Job>, Vec<Job>) = listed.into_iter().partition(|job| job.state.is_final());
+    let waiting = unfinished.iter().map(|job| (job.id(), Some(job.submitted_index)));
     let waiting: Vec<_> = waiting.chain(jobs.ids.iter().map(|id| (id.clone(), None))).collect();
     let (all, wait) = (ended.len() + waiting.len(), |limit| wait_for(client, waiting.clone(), limit));
     let (answers, is_interrupted) = tokio::select! {
@@ -237,32 +238,32 @@ pub async fn wait(client: &Client, jobs: &Selection, limit: Limit, remote: &Remo
 }
 
 /// Only a list tells a job's place in its batch.
-fn with_batch_of(listed: Option<&Value>, mut job: Value) -> Value {
-    if let Some(member) = listed.map(|listed| &listed["in_batch"]).filter(|member| member.is_object()) {
-        job["in_batch"] = member.clone();
+fn with_batch_of(listed: Option<&Job>, mut job: Job) -> Job {
+    if let Some(listed) = listed.filter(|listed| listed.in_batch.is_some()) {
+        job.in_batch.clone_from(&listed.in_batch);
+        job.raw["in_batch"] = listed.raw["in_batch"].clone();
     }
     job
 }
 
-fn show(mut ended: Vec<Value>, jobs: &Selection, remote: &Remote) -> Result<(), Failure> {
-    for job in ended.iter_mut().filter(|_| !remote.json) {
-        bill::show_owed_as_price(job);
-        job["name"] = batch::name_of(job).into();
+fn show(mut ended: Vec<Job>, jobs: &Selection, remote: &Remote) -> Result<(), Failure> {
+    for job in &mut ended {
+        job.name = batch::name_of(job).map(str::to_owned);
     }
     let name = jobs.group().map(|_| ("name", "name"));
     match ended.as_slice() {
         [] => Ok(()),
-        [job] if remote.json && jobs.single().is_some() => output::json(job),
+        [job] if remote.json && jobs.single().is_some() => output::json(&job.raw),
         ended if remote.json => output::json(&json!({ "jobs": ended })),
         ended if remote.is_for_a_person() => crate::terminal::views::jobs(ended),
-        ended => output::list(ended, &COLUMNS.iter().copied().chain(name).collect::<Vec<_>>()),
+        ended => output::list(&Vec::from_iter(ended.iter().map(|job| row(job))), &[COLUMNS, name.as_slice()].concat()),
     }
 }
 
 /// If a client's first job is older than all that are kept, some of its jobs were probably removed.
-async fn warn_if_older_than_kept(client: &Client, jobs: &[Value]) {
-    let first = jobs.iter().filter_map(|job| job["submitted_at"].as_str()).min();
-    let kept = Coverage::of(client).await.ok().and_then(|coverage| coverage.on_nodes_since);
+async fn warn_if_older_than_kept(client: &Client, jobs: &[Job]) {
+    let first = jobs.iter().map(|job| job.submitted_at.as_str()).min();
+    let kept = coverage::fetch(client).await.ok().and_then(|coverage| coverage.on_nodes_since);
     if let Some(kept) = kept.filter(|kept| first.is_some_and(|first| first <= kept.as_str())) {
         warn_of_removed_jobs(&kept);
     }

@@ -4,16 +4,20 @@ use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::path::PathBuf;
 
+use ciro_domain::JobState;
+
+use serde_json::Value;
+
 use super::groups::{self, Change, Selection};
 use super::job_filters::{self, Filters};
-use super::job_list::COLUMNS;
+use super::job_list::{COLUMNS, row};
 use super::wait::Limit;
 use super::{award, download, explain, logs, output_dir, receipt, watch};
 use crate::connection::client::{Call, Client, fresh, job_path};
 use crate::connection::names;
 use crate::connection::pages::{Listed, pages};
+use crate::connection::typed::{Job, Typed};
 use crate::error::Failure;
-use crate::money::bill;
 use crate::submit::help::HelpByTopic as _;
 use crate::submit::submission_log::until_interrupted;
 use crate::terminal::output;
@@ -239,7 +243,7 @@ pub async fn run(mut command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Types => types(&client, remote).await,
         Command::Explain { id } => {
             let answer = client.call(&fresh(&format!("{}/explain", job_path(&id)))).await?.body;
-            if remote.json { output::json(&answer) } else { explain::show(&answer, &client).await }
+            if remote.json { output::json(&answer) } else { explain::show(answer, &client).await }
         }
         Command::VerifyAward { id } => award::verify(&client, &id, remote).await,
         Command::Receipt { id } => receipt::fetch(&client, &id).await,
@@ -254,11 +258,11 @@ async fn show(client: &Client, call: &Call, remote: &Remote) -> Result<(), Failu
 }
 
 async fn describe(client: &Client, id: &str) -> Result<(), Failure> {
-    let job = client.call(&fresh(&job_path(id))).await?.body;
-    if job["state"] != "pending" {
+    let job = client.job(id).await?;
+    if job.state != JobState::Pending {
         return views::job(&job, None);
     }
-    let why = client.call(&Call::get(format!("{}/explain", job_path(id)))).await?.body;
+    let why = client.read(&Call::get(format!("{}/explain", job_path(id)))).await?.body;
     views::job(&job, Some(explain::reason(&why)))
 }
 
@@ -267,7 +271,7 @@ async fn summary(client: &Client, filters: &Filters, remote: &Remote) -> Result<
     if remote.json {
         return output::json(&answer);
     } else if remote.is_for_a_person() {
-        return views::summary(&answer);
+        return views::summary(&Typed::of(answer)?.body);
     }
     // A pipe gets the lines and columns of version 0.2.0.
     let mut shown = serde_json::json!({"counts": answer["counts"]});
@@ -281,13 +285,15 @@ async fn summary(client: &Client, filters: &Filters, remote: &Remote) -> Result<
 }
 
 fn show_list(mut jobs: Listed, columns: &[(&str, &str)], remote: &Remote) -> Result<(), Failure> {
-    if !remote.json {
-        jobs.items.iter_mut().for_each(bill::show_owed_as_price);
+    if remote.json {
+        return jobs.show_json("jobs");
     }
+    let typed = Job::all(jobs.items)?;
+    jobs.items = typed.iter().map(|job| row(job)).collect();
     if !remote.is_for_a_person() {
         return jobs.show("jobs", &[columns, &[("name", "name")]].concat(), remote);
     }
-    views::jobs(&jobs.items)?;
+    views::jobs(&typed)?;
     jobs.say_more();
     Ok(())
 }
@@ -314,7 +320,7 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
     }
     let jobs = if args.all {
         let mut jobs = pages(client, &call, "jobs", usize::MAX).await?;
-        jobs.items.sort_by_cached_key(|job| Reverse(job["submitted_index"].as_u64()));
+        newest_first(&mut jobs);
         jobs
     } else {
         match pages(client, &call.clone().query("order", "newest"), "jobs", args.limit).await {
@@ -332,12 +338,17 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
 /// Fills a list of the jobs in memory with archived ones, which only the list by id has.
 async fn with_archived(client: &Client, call: &Call, mut jobs: Listed, limit: usize) -> Result<Listed, Failure> {
     let by_id = pages(client, call, "jobs", limit.saturating_add(1)).await?;
-    let known: HashSet<String> = jobs.items.iter().map(|job| output::cell(&job["id"])).collect();
-    jobs.items.extend(by_id.items.into_iter().filter(|job| !known.contains(&output::cell(&job["id"]))));
+    let id = |it: &Value| output::cell(&it["id"]);
+    let known: HashSet<String> = jobs.items.iter().map(id).collect();
+    jobs.items.extend(by_id.items.into_iter().filter(|it| !known.contains(&id(it))));
     if jobs.items.len() > limit {
         jobs.items.truncate(limit);
         jobs.next_cursor = Some(by_id.next_cursor.unwrap_or_default());
     }
-    jobs.items.sort_by_cached_key(|job| Reverse(job["submitted_index"].as_u64()));
+    newest_first(&mut jobs);
     Ok(jobs)
+}
+
+fn newest_first(jobs: &mut Listed) {
+    jobs.items.sort_by_cached_key(|it| Reverse(it["submitted_index"].as_u64()));
 }

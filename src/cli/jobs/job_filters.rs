@@ -1,5 +1,6 @@
 //! The filters of `job list`, and the commands that change all jobs that match them.
 
+use ciro_bodies::batches::Changed;
 use serde_json::json;
 
 use super::wait::STATES;
@@ -112,12 +113,12 @@ pub async fn change_all(client: &Client, path: &str, args: &BulkArgs, remote: &R
     let (mut call, mut matched, mut changed, mut refusal) = (first.clone(), None, 0, None);
     let bar = output::progress(0, "changing");
     loop {
-        let part = client.call(&call).await?.body;
-        bar.set_length(*matched.get_or_insert(part["matched"].as_u64().unwrap_or(0)));
-        changed += part["changed"].as_u64().unwrap_or(0);
+        let part: Changed = client.read(&call).await?.body;
+        bar.set_length(*matched.get_or_insert(part.matched as u64));
+        changed += part.changed as u64;
         bar.set_position(changed);
-        refusal = refusal.or_else(|| part["first_refusal"].as_str().map(str::to_owned));
-        let Some(cursor) = part["next_cursor"].as_str() else { break };
+        refusal = refusal.or(part.first_refusal);
+        let Some(cursor) = part.next_cursor else { break };
         call = first.clone().query("cursor", cursor);
     }
     bar.finish_and_clear();

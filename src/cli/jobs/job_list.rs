@@ -1,18 +1,18 @@
 //! Lists all jobs of a tag or a client, however many they are.
 
-use std::collections::BTreeSet;
-
+use ciro_bodies::job::JobBody;
 use ciro_domain::basics::plural::counted;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::Remote;
 use crate::connection::client::{Client, fresh};
 use crate::connection::pages::pages_from;
+use crate::connection::typed::Job;
 use crate::error::Failure;
 use crate::money::bill;
 use crate::terminal::output;
 
-/// Jobs that are listed before those fields are dropped that no table shows.
+/// Jobs that are listed before their JSON is dropped.
 const PAGE: usize = 1_000;
 
 /// The columns of a list of jobs.
@@ -31,11 +31,12 @@ pub(crate) const COLUMNS: &[(&str, &str)] = &[
 /// The name and the value of the filter that selects a group of jobs.
 pub(crate) type Group<'a> = (&'static str, &'a str);
 
-/// The fields that are kept of each job.
+/// What is kept of each job.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fields {
+    /// Also the JSON that the node has sent.
     All,
-    /// Those that tables and commands use.
+    /// Only the typed fields, which take far less memory.
     Used,
 }
 
@@ -51,27 +52,29 @@ pub(crate) async fn filtered(
     group: Group<'_>,
     filter: (&str, &str),
     fields: Fields,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<Job>, Failure> {
     let (call, bar) =
         (fresh("/jobs").query(group.0, group.1).query(filter.0, filter.1), output::progress(0, "listing"));
     let (mut jobs, mut cursor) = (Vec::new(), None);
     loop {
         let page = pages_from(client, &call, "jobs", PAGE, cursor).await?;
-        jobs.extend(page.items.into_iter().map(|job| if fields == Fields::All { job } else { summary(job) }));
+        let kept = |job| if fields == Fields::All { job } else { Job { raw: Value::Null, ..job } };
+        jobs.extend(Job::all(page.items)?.into_iter().map(kept));
         bar.set_message(format!("listing: {}", counted(jobs.len(), "job")));
         cursor = page.next_cursor;
         if cursor.is_none() {
             bar.finish_and_clear();
-            jobs.sort_by_key(|job| job["submitted_index"].as_u64());
+            jobs.sort_by_key(|job| job.submitted_index);
             return Ok(jobs);
         }
     }
 }
 
-fn summary(mut job: Value) -> Value {
-    let others = ["name", "error", "submitted_index", "output_stored", "paid_for_ms", "client", "source", "replaced"];
-    let of_batches = ["tags", "in_batch", "input", "input_of", "raised_calls", "saved"];
-    let fields = COLUMNS.iter().map(|(_, field)| *field).chain(others).chain(of_batches);
-    let fields: BTreeSet<&str> = fields.chain(bill::FIELDS).chain(crate::money::batch_warnings::FIELDS).collect();
-    fields.into_iter().map(|field| (field, job[field].take())).collect()
+/// A job for a table. Its price is the bid only until it has ended.
+pub(crate) fn row(job: &JobBody) -> Value {
+    json!({
+        "id": job.id, "type": job.r#type, "name": job.name, "state": job.state, "error": job.error,
+        "priority": job.priority, "attempt": job.attempt, "worker_id": job.worker_id, "price": bill::shown_price(job),
+        "submitted_at": job.submitted_at, "finished_at": job.finished_at,
+    })
 }

@@ -1,11 +1,10 @@
 //! Finds out whether the large output of a completed job still exists. The job itself tells only whether the cluster
 //! lists it as stored.
 
-use serde_json::Value;
-
 use crate::connection::client::{Call, Client, job_path};
+use crate::connection::typed::Job;
 use crate::error::Failure;
-use crate::terminal::output::{cell, say};
+use crate::terminal::output::say;
 
 pub(crate) const REPAIR: &str = "For a batch, repeat its submission with --update. Otherwise submit the job again";
 
@@ -21,9 +20,9 @@ pub(crate) async fn exists(client: &Client, id: &str) -> Result<bool, Failure> {
 }
 
 /// For a command that does not fetch the outputs. It asks only for the first one that is not stored.
-pub(crate) async fn warn_of_unstored(client: &Client, jobs: &[Value]) {
-    let unstored: Vec<&Value> = jobs.iter().filter(|job| job["output_stored"] == false).collect();
-    let Some(id) = unstored.first().map(|job| cell(&job["id"])) else { return };
+pub(crate) async fn warn_of_unstored(client: &Client, jobs: &[Job]) {
+    let unstored: Vec<&Job> = jobs.iter().filter(|job| job.output_stored == Some(false)).collect();
+    let Some(id) = unstored.first().map(|job| job.id()) else { return };
     let others = if unstored.len() > 1 { format!(" and of {} more", unstored.len() - 1) } else { String::new() };
     let fate = match exists(client, &id).await {
         Ok(true) => "Its worker still has it, so fetch it soon".to_owned(),

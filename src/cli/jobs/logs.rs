@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_bodies::logs::PartBody;
 use futures::future::try_join_all;
-use serde_json::Value;
 
 use super::wait;
 use crate::Remote;
-use crate::connection::client::{Call, Client, fresh, job_path};
+use crate::connection::client::{Call, Client, job_path};
+use crate::connection::typed::{Job, Typed};
 use crate::error::Failure;
 use crate::terminal::output::{self, say};
 use crate::terminal::terminal_text::TerminalFilter;
@@ -87,13 +88,13 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
         style,
     };
     // After this read, the session keeps lagging nodes from answering.
-    let job = client.call(&fresh(&job_path(&args.id))).await?.body;
-    let newest = job["attempt"].as_u64().unwrap_or(0).max(1);
+    let job = client.job(&args.id).await?;
+    let newest = u64::from(job.attempt.max(1));
     let show = async {
         match args.attempt {
             Some(attempt) => log.show(Some(attempt)).await,
-            None if job["redundancy"] != 1 => log.show(None).await,
-            None if args.follow && !wait::is_final(&job) => log.show_from(newest).await,
+            None if job.redundancy != 1 => log.show(None).await,
+            None if args.follow && !job.state.is_final() => log.show_from(newest).await,
             None => log.show(Some(newest)).await,
         }
     };
@@ -126,12 +127,12 @@ impl Log<'_> {
     async fn until_begun(&self, attempt: u64) -> Result<bool, Failure> {
         let ended = Call::get(job_path(self.id)).query("wait", "terminal").query("timeout_secs", 1);
         loop {
-            let job = self.client.call(&ended).await?.body;
-            if job["attempt"].as_u64() >= Some(attempt) {
+            let job: Job = self.client.read(&ended).await?;
+            if u64::from(job.attempt) >= attempt {
                 say(&format!("--- attempt {attempt}"));
                 return Ok(true);
             }
-            if wait::is_final(&job) {
+            if job.state.is_final() {
                 return Ok(false);
             }
         }
@@ -161,15 +162,14 @@ impl Log<'_> {
     /// The offset at which the lines of [`Self::tail`] begin.
     async fn start(&self, call: &Call) -> Result<u64, Failure> {
         let Some(mut lines) = self.tail else { return Ok(0) };
-        let read =
-            async |offset: u64| self.client.call(&call.clone().query("offset", offset)).await.map(|answer| answer.body);
-        let size = read(1).await?["size"].as_u64().unwrap_or(0);
+        let read = async |offset: u64| self.client.read::<PartBody>(&call.clone().query("offset", offset)).await;
+        let size = read(1).await?.size;
         // The last byte belongs to the last line, even if it is a line break.
         let mut end = size.saturating_sub(1);
         while end > 0 && lines > 0 {
             let asked = (end - 1) / BLOCK * BLOCK;
             let part = read(asked).await?;
-            let (from, data) = (part["offset"].as_u64().unwrap_or(asked), decode(&part)?);
+            let (from, data) = (part.offset, decode(&part)?);
             let breaks: Vec<u64> = (from..end).zip(data).filter(|(_, byte)| *byte == b'\n').map(|(at, _)| at).collect();
             match breaks.iter().nth_back(lines - 1) {
                 Some(at) => return Ok(at + 1),
@@ -196,23 +196,23 @@ impl Log<'_> {
         let mut printer = Printer { style: self.style, filter: TerminalFilter::default(), is_within_line: false };
         let (mut offset, mut until) = (start, self.follow.then_some(u64::MAX));
         loop {
-            let part = self.client.call(&call.clone().query("offset", offset)).await?.body;
-            if self.style == Style::Messages && part["is_result"] == true {
+            let part: Typed<PartBody> = self.client.read(&call.clone().query("offset", offset)).await?;
+            if self.style == Style::Messages && part.is_result {
                 return Ok(());
             }
             printer.print(&part, offset)?;
-            offset = part["next_offset"].as_u64().unwrap_or(u64::MAX);
+            offset = part.next_offset;
             // Without following, the end is where it was at first: a job may print faster than this reads.
-            let end = *until.get_or_insert(part["size"].as_u64().unwrap_or(0));
-            if part["ended"] == true || offset >= end {
+            let end = *until.get_or_insert(part.size);
+            if part.ended || offset >= end {
                 return printer.end_line();
             }
         }
     }
 }
 
-fn decode(part: &Value) -> Result<Vec<u8>, Failure> {
-    BASE64.decode(part["data"].as_str().unwrap_or_default()).map_err(|error| Failure::because("decode log", &error))
+fn decode(part: &PartBody) -> Result<Vec<u8>, Failure> {
+    BASE64.decode(&part.data).map_err(|error| Failure::because("decode log", &error))
 }
 
 /// Writes the parts of one stream.
@@ -224,11 +224,11 @@ struct Printer {
 
 impl Printer {
     /// `asked` is the offset that was requested.
-    fn print(&mut self, part: &Value, asked: u64) -> Result<(), Failure> {
+    fn print(&mut self, part: &Typed<PartBody>, asked: u64) -> Result<(), Failure> {
         if self.style == Style::Json {
-            return output::line(&part.to_string());
+            return output::line(&part.raw.to_string());
         }
-        let dropped = part["offset"].as_u64().unwrap_or(0).saturating_sub(asked);
+        let dropped = part.offset.saturating_sub(asked);
         if dropped > 0 {
             self.end_line()?;
             self.filter = TerminalFilter::default();

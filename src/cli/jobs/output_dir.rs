@@ -12,9 +12,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
+use ciro_bodies::job_result::ResultBody;
 use ciro_domain::JobId;
+use ciro_domain::JobState;
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::batch::{self, Batch, name_of};
 use super::download::Wanted;
@@ -22,7 +24,8 @@ use super::groups::{self, Selection};
 use super::job_list::Fields;
 use super::wait;
 use crate::Remote;
-use crate::connection::client::{Call, Client, fresh, job_path};
+use crate::connection::client::{Call, Client, job_path};
+use crate::connection::typed::Job;
 use crate::error::{Failure, Kind, cannot, printable};
 use crate::terminal::output;
 use crate::uploads::upload::Content;
@@ -32,6 +35,13 @@ const AT_ONCE: usize = 8;
 
 /// Bytes of a name that leave room for a job's id and for the name of a temporary file.
 const NAME_MAX: usize = 170;
+
+#[derive(serde::Serialize)]
+struct Saved {
+    job_id: String,
+    path: String,
+    output_sha256: String,
+}
 
 pub async fn save_all(
     client: &Client,
@@ -43,10 +53,10 @@ pub async fn save_all(
     if let Some(tag) = jobs.tag() {
         return save_batch(client, tag, directory, overwrite, remote).await;
     }
-    let jobs: Vec<Value> = match jobs.group() {
+    let jobs: Vec<Job> = match jobs.group() {
         Some(group) => groups::all_of(client, group, remote).await?,
         None => {
-            let get = async |id: &String| client.call(&fresh(&job_path(id))).await.map(|answer| answer.body);
+            let get = async |id: &String| client.job(id).await;
             stream::iter(&jobs.ids).map(get).buffered(AT_ONCE).try_collect().await?
         }
     };
@@ -86,7 +96,7 @@ fn warn_of_former_files(batch: &Batch, current: &[Result<PathBuf, Failure>], dir
 
 /// The files whose names end with the id of a job. It may have had any name of the batch when it was saved.
 fn files_with_ids(batch: &Batch, directory: &Path) -> BTreeSet<String> {
-    let ids: BTreeSet<&str> = batch.former.iter().chain(&batch.members).filter_map(|job| job["id"].as_str()).collect();
+    let ids: BTreeSet<&str> = batch.former.iter().chain(&batch.members).map(|job| job.id.as_str()).collect();
     let names = batch.former_names().into_iter().chain(batch.members.iter().filter_map(name_of));
     let parents = names.filter(|name| is_safe(name)).filter_map(|name| Path::new(name).parent());
     let parents: BTreeSet<&Path> = parents.chain([Path::new("")]).collect();
@@ -104,13 +114,13 @@ fn files_with_ids(batch: &Batch, directory: &Path) -> BTreeSet<String> {
 
 async fn save_each(
     client: &Client,
-    jobs: &[Value],
+    jobs: &[Job],
     names: Vec<Result<PathBuf, Failure>>,
     (directory, overwrite): (&Path, bool),
     remote: &Remote,
 ) -> Result<(), Failure> {
     let bar = output::progress(jobs.len() as u64, "saving");
-    let save_one = async |(job, name): (&Value, Result<PathBuf, Failure>)| {
+    let save_one = async |(job, name): (&Job, Result<PathBuf, Failure>)| {
         save(client, job, directory.join(name?), overwrite).await.inspect(|_| bar.inc(1))
     };
     let saving = stream::iter(jobs.iter().zip(names)).map(save_one).buffered(AT_ONCE);
@@ -119,26 +129,26 @@ async fn save_each(
     if remote.json {
         output::json(&json!({ "outputs": saved }))?;
     } else {
-        saved.iter().try_for_each(|saved| output::line(&output::cell(&saved["path"])))?;
+        saved.iter().try_for_each(|saved| output::line(&printable(&saved.path)))?;
     }
     groups::first_failure(failures, jobs.len(), "saved")
 }
 
-async fn save(client: &Client, job: &Value, path: PathBuf, overwrite: bool) -> Result<Value, Failure> {
-    let id = output::cell(&job["id"]);
-    if !wait::is_final(job) {
-        let unfinished = Failure::new(Kind::Refused, format!("job {id} is {}", output::cell(&job["state"])));
+async fn save(client: &Client, job: &Job, path: PathBuf, overwrite: bool) -> Result<Saved, Failure> {
+    let id = job.id();
+    if !job.state.is_final() {
+        let unfinished = Failure::new(Kind::Refused, format!("job {id} is {}", printable(job.state.as_str())));
         return Err(unfinished.hint("`job wait` waits for jobs; then repeat this command"));
     }
     wait::judge(std::slice::from_ref(job))?;
-    let result = client.call(&Call::get(format!("{}/result", job_path(&id)))).await?.body;
+    let result: ResultBody = client.read(&Call::get(format!("{}/result", job_path(&id)))).await?.body;
     let exists = path.symlink_metadata().is_ok();
     let content = match path.is_dir() {
         true => Content::of_outputs(&path).await.ok(),
         false if path.is_file() => Content::of_file(&path).await.ok(),
         false => None,
     };
-    let is_there = content.is_some_and(|content| result["output_sha256"] == content.id.sha256.to_string());
+    let is_there = content.is_some_and(|content| result.output_sha256 == content.id.sha256.to_string());
     if exists && !is_there && (!overwrite || path.is_dir()) {
         let other = Failure::new(Kind::Failed, format!("{} exists, and is not the output of job {id}", path.display()));
         return Err(other.hint("choose another directory, or add --overwrite, which replaces files but no directories"));
@@ -148,17 +158,17 @@ async fn save(client: &Client, job: &Value, path: PathBuf, overwrite: bool) -> R
         std::fs::create_dir_all(parent).map_err(|error| cannot("create", parent, &error))?;
         Wanted::of(&id, &result)?.quiet().save_or_unpack(client, &path, None).await?;
     }
-    Ok(json!({ "job_id": id, "path": path.to_string_lossy(), "output_sha256": result["output_sha256"] }))
+    Ok(Saved { job_id: id, path: path.to_string_lossy().into_owned(), output_sha256: result.output_sha256 })
 }
 
 /// The file of each job. `prefers_newest`: the jobs are those of a tag, in the order of their submission.
-fn file_names(jobs: &[Value], prefers_newest: bool) -> Vec<Result<PathBuf, Failure>> {
+fn file_names(jobs: &[Job], prefers_newest: bool) -> Vec<Result<PathBuf, Failure>> {
     let (mut owners, mut shared) = (BTreeMap::<&str, usize>::new(), BTreeSet::new());
     for (place, job) in jobs.iter().enumerate() {
         let Some(name) = name_of(job) else { continue };
         let owner = owners.entry(name).or_insert(place);
         shared.extend((*owner != place).then_some(name));
-        if prefers_newest && job["state"] == "completed" && job["client"] == jobs[*owner]["client"] {
+        if prefers_newest && job.state == JobState::Completed && job.client == jobs[*owner].client {
             *owner = place;
         }
     }
@@ -187,9 +197,11 @@ struct FileNames {
 
 impl FileNames {
     /// The job's name. If that is taken, the name with the job's id; if it is missing or unsafe, the id alone.
-    fn choose(&mut self, job: &Value) -> Result<PathBuf, Failure> {
-        let id = job["id"].as_str().and_then(|id| id.parse::<JobId>().ok());
-        let id = id.ok_or_else(|| Failure::new(Kind::Failed, "the node's answer has a job without an id"))?;
+    fn choose(&mut self, job: &Job) -> Result<PathBuf, Failure> {
+        let id = job
+            .id
+            .parse::<JobId>()
+            .map_err(|_| Failure::new(Kind::Failed, "the node's answer has a job without an id"))?;
         let name = name_of(job).filter(|name| is_safe(name));
         let candidates = name.into_iter().flat_map(|name| [name.to_owned(), format!("{name}.{id}")]);
         let is_free = |path: &PathBuf| {
@@ -217,8 +229,9 @@ mod tests {
 
     #[test]
     fn the_newest_completed_job_of_the_first_client_gets_the_name() {
-        let job =
-            |n, client, state| json!({"id": JobId([n; 16]).to_string(), "name": "a", "client": client, "state": state});
+        let job = |n, client, state| {
+            Job::of(json!({"id": JobId([n; 16]).to_string(), "name": "a", "client": client, "state": state})).unwrap()
+        };
         let jobs = [
             job(1, "ann", "completed"),
             job(2, "ann", "completed"),
@@ -234,7 +247,10 @@ mod tests {
         let id = |n: usize| JobId([u8::try_from(n).unwrap(); 16]).to_string();
         let (mut names, long) = (FileNames::default(), "x".repeat(255));
         let wanted = ["a/b.txt", "a/b.txt", "a", "a/b.txt/c", "../up", "/etc/passwd", "a/../../up", "a/", "./c", &long];
-        let chosen = wanted.iter().enumerate().map(|(n, name)| names.choose(&json!({ "id": id(n), "name": name })));
+        let chosen = wanted
+            .iter()
+            .enumerate()
+            .map(|(n, name)| names.choose(&Job::of(json!({ "id": id(n), "name": name })).unwrap()));
         let chosen: Vec<String> = chosen.map(|path| path.unwrap().display().to_string()).collect();
         assert_eq!(chosen[..3], ["a/b.txt".to_owned(), format!("a/b.txt.{}", id(1)), format!("a.{}", id(2))]);
         assert_eq!(chosen[3..], (3..wanted.len()).map(id).collect::<Vec<_>>());

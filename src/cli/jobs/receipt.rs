@@ -14,16 +14,17 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ciro_api::receipt;
 use ciro_base::text_input::decode;
 use ciro_base::{operator_files, wire};
+use ciro_bodies::award::AwardBody;
+use ciro_bodies::receipt::{self, Issuer, Receipt, ReceiptRun, SignedReceipt};
 use ciro_domain::basics::plural::{counted, counted_as};
 use ciro_domain::market::auction;
 use ciro_domain::{Digest, JobId, PeerId, Price, WorkerId};
 use ciro_mesh as mesh;
 use serde_json::{Value, json};
 
-use super::award::{self, AwardTerms, number, read};
+use super::award::{self, AwardTerms};
 use crate::Remote;
 use crate::connection::client::{Client, fresh, job_path};
 use crate::error::{Failure, Kind, printable};
@@ -151,14 +152,17 @@ fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
 
 /// Runs the checks up to the first that fails. `files` are the digests of the files that the user named.
 fn check(shown: &Value, issuer: Option<PeerId>, files: &[(&'static str, Digest)]) -> Vec<Check> {
-    let receipt = &shown["receipt"];
+    let SignedReceipt { receipt, issuer: signer } = &match ciro_bodies::read(shown) {
+        Ok(signed) => signed,
+        Err(error) => return vec![Check { name: "format", found: Err(format!("{}: {error}", no_receipt())) }],
+    };
     let mut checks = vec![];
-    run_check(&mut checks, "format", || format(shown));
-    run_check(&mut checks, "issuer", || issued(shown, issuer));
+    run_check(&mut checks, "format", || format(receipt));
+    run_check(&mut checks, "issuer", || issued(&shown["receipt"], signer, issuer));
     if award_without_result(receipt).is_none() {
         run_check(&mut checks, "results", || results(receipt));
         run_check(&mut checks, "majority", || majority(receipt));
-        if !receipt["check"].is_null() || trusted_votes(receipt).0 > 0 {
+        if receipt.check.is_some() || trusted_votes(receipt).0 > 0 {
             run_check(&mut checks, "trust", || trust(receipt));
         }
     }
@@ -177,27 +181,30 @@ fn run_check(checks: &mut Vec<Check>, name: &'static str, check: impl FnOnce() -
     }
 }
 
-fn format(shown: &Value) -> Result<String, String> {
-    let receipt = &shown["receipt"];
-    if !FORMATS.contains(&number(&receipt["format"]).unwrap_or(0)) {
-        return Err(format!("it is not a receipt of format {} to {}", FORMATS.start(), FORMATS.end()));
-    }
-    let job: JobId = stated(receipt, "job_id")?;
-    let kind = receipt["type"].as_str().ok_or("it has no type")?;
-    if award_without_result(receipt).is_some() {
-        if runs(receipt).is_ok() || stated::<Digest>(receipt, "output_sha256")? != Digest::default() {
-            return Err("it names an output, although the job ended without a result".to_owned());
-        }
-        return Ok(format!("job {job} of type {kind} has no result: it ended with {}", receipt["metered"]["end"]));
-    }
-    let runs = runs(receipt)?;
-    Ok(format!("job {job} of type {kind}, {}", counted(runs.len(), "result")))
+fn no_receipt() -> String {
+    format!("it is not a receipt of format {} to {}", FORMATS.start(), FORMATS.end())
 }
 
-fn issued(shown: &Value, wanted: Option<PeerId>) -> Result<String, String> {
-    let issuer: PeerId = stated(&shown["issuer"], "node_id")?;
-    let signature = bytes(&shown["issuer"]["signature"]).ok_or("it has no signature")?;
-    if !mesh::verify(issuer, &receipt::statement(&shown["receipt"]), &signature) {
+fn format(receipt: &Receipt) -> Result<String, String> {
+    if !FORMATS.contains(&receipt.format) {
+        return Err(no_receipt());
+    }
+    let job: JobId = stated(&receipt.job_id, "job_id")?;
+    let kind = Some(&receipt.r#type).filter(|kind| !kind.is_empty()).ok_or("it has no type")?;
+    if let Some(metered) = receipt.metered.as_ref().filter(|metered| metered.award.is_some()) {
+        if runs(receipt).is_ok() || stated::<Digest>(&receipt.output_sha256, "output_sha256")? != Digest::default() {
+            return Err("it names an output, although the job ended without a result".to_owned());
+        }
+        return Ok(format!("job {job} of type {kind} has no result: it ended with {:?}", metered.end));
+    }
+    Ok(format!("job {job} of type {kind}, {}", counted(runs(receipt)?.len(), "result")))
+}
+
+/// `signed` is the receipt with all its fields, also those that this build does not know.
+fn issued(signed: &Value, signer: &Issuer, wanted: Option<PeerId>) -> Result<String, String> {
+    let issuer: PeerId = stated(&signer.node_id, "node_id")?;
+    let signature = bytes(&signer.signature).ok_or("it has no signature")?;
+    if !mesh::verify(issuer, &receipt::statement(signed), &signature) {
         return Err(format!("node {issuer} did not sign this"));
     }
     match wanted {
@@ -207,16 +214,15 @@ fn issued(shown: &Value, wanted: Option<PeerId>) -> Result<String, String> {
     }
 }
 
-fn results(receipt: &Value) -> Result<String, String> {
-    let job: JobId = stated(receipt, "job_id")?;
+fn results(receipt: &Receipt) -> Result<String, String> {
+    let job: JobId = stated(&receipt.job_id, "job_id")?;
     for run in runs(receipt)? {
-        let worker: WorkerId = stated(run, "worker_id")?;
-        let attempt: u32 = number(&run["attempt"]).ok_or("a result has no attempt")?;
-        let digest: Digest = stated(run, "output_sha256")?;
-        if bytes(&run["worker_public_key"]).as_deref() != Some(&worker.0) {
+        let (worker, attempt): (WorkerId, _) = (stated(&run.worker_id, "worker_id")?, run.attempt);
+        let digest: Digest = stated(&run.output_sha256, "output_sha256")?;
+        if bytes(&run.worker_public_key).as_deref() != Some(&worker.0) {
             return Err(format!("the key given for worker {worker} does not match its id"));
         }
-        let signature = bytes(&run["signature"]).ok_or("a result has no signature")?;
+        let signature = bytes(&run.signature).ok_or("a result has no signature")?;
         if !mesh::verify(worker, &wire::signed_result(job, attempt, &digest), &signature) {
             return Err(format!("worker {worker} did not sign {digest} for attempt {attempt}"));
         }
@@ -224,26 +230,25 @@ fn results(receipt: &Value) -> Result<String, String> {
     Ok("each result is signed by its worker for this job and attempt".to_owned())
 }
 
-fn majority(receipt: &Value) -> Result<String, String> {
-    let asked: usize = number(&receipt["redundancy"]).filter(|asked| *asked > 0).ok_or("it has no redundancy")?;
-    let attempts: u32 = number(&receipt["attempts"]).ok_or("it has no attempts")?;
-    let accepted: Digest = stated(receipt, "output_sha256")?;
+fn majority(receipt: &Receipt) -> Result<String, String> {
+    let asked = usize::from(Some(receipt.redundancy).filter(|asked| *asked > 0).ok_or("it has no redundancy")?);
+    let accepted: Digest = stated(&receipt.output_sha256, "output_sha256")?;
     let (mut workers, mut numbers, mut agreeing) = (BTreeSet::new(), BTreeSet::new(), 0);
     for run in runs(receipt)? {
-        let attempt: u32 = number(&run["attempt"]).ok_or("a result has no attempt")?;
-        if !workers.insert(stated::<WorkerId>(run, "worker_id")?) || !numbers.insert(attempt) {
+        let attempt = run.attempt;
+        if !workers.insert(stated::<WorkerId>(&run.worker_id, "worker_id")?) || !numbers.insert(attempt) {
             return Err("a worker or an attempt occurs twice".to_owned());
         }
-        let agrees = stated::<Digest>(run, "output_sha256")? == accepted;
-        if run["counts"].as_bool() != Some(agrees) {
+        let agrees = stated::<Digest>(&run.output_sha256, "output_sha256")? == accepted;
+        if run.counts != agrees {
             return Err(format!("attempt {attempt} is counted wrongly: `counts` contradicts the digest of its output"));
         }
-        if agrees && run["output_size"] != receipt["output_size"] {
+        if agrees && run.output_size != receipt.output_size {
             return Err(format!("attempt {attempt} has the accepted digest but another size"));
         }
         agreeing += usize::from(agrees);
     }
-    if workers.len() > asked || numbers.last().is_some_and(|last| *last > attempts) {
+    if workers.len() > asked || numbers.last().is_some_and(|last| *last > receipt.attempts) {
         return Err("there are more results than runs".to_owned());
     }
     let needed = asked / 2 + 1;
@@ -258,47 +263,42 @@ fn majority(receipt: &Value) -> Result<String, String> {
 }
 
 /// The results of trusted workers: how many count, and how many there are.
-fn trusted_votes(receipt: &Value) -> (usize, usize) {
-    let trusted = runs(receipt).unwrap_or_default().iter().filter(|run| run["trusted"] == true);
-    (trusted.clone().filter(|run| run["counts"] == true).count(), trusted.count())
+fn trusted_votes(receipt: &Receipt) -> (usize, usize) {
+    let trusted = receipt.runs.iter().filter(|run| run.trusted);
+    (trusted.clone().filter(|run| run.counts).count(), trusted.count())
 }
 
-fn trust(receipt: &Value) -> Result<String, String> {
-    if receipt["rests_on_strangers"] == true {
+fn trust(receipt: &Receipt) -> Result<String, String> {
+    if receipt.rests_on_strangers == Some(true) {
         return Ok(
             "the result is not trusted: a trusted worker computed it from a stranger's checkpoint or output".to_owned()
         );
     } else if trusted_votes(receipt).0 > 0 {
         return Ok("the issuer says that a trusted worker delivered the result".to_owned());
     }
-    let lot = &receipt["check"]["lot"];
-    let checkers = lot["checkers"].as_array().map_or(0, Vec::len);
-    let [id, results, sample] = ["id", "results", "sample"].map(|field| lot[field].as_u64().unwrap_or(0));
-    if receipt["check"]["state"] != "passed" || checkers == 0 || !(1..=results).contains(&sample) {
-        return Err("the job asked for a check, but this result of a stranger has passed none".to_owned());
-    }
-    let cost: Price = stated(lot, "cost")?;
-    let this = if lot["check"].is_null() { "not this one" } else { "also this one" };
-    let checkers = counted(checkers, "trusted worker");
-    let results = counted(results, "result");
+    let lot = receipt.check.as_ref().filter(|check| check.state == "passed").and_then(|check| check.lot.as_ref());
+    let lot = lot.filter(|lot| !lot.checkers.is_empty() && (1..=lot.results).contains(&lot.sample));
+    let lot = lot.ok_or("the job asked for a check, but this result of a stranger has passed none")?;
+    let (id, sample, cost): (_, _, Price) = (lot.id, lot.sample, stated(&lot.cost, "cost")?);
+    let this = if lot.check.is_none() { "not this one" } else { "also this one" };
+    let checkers = counted(lot.checkers.len(), "trusted worker");
+    let results = counted(lot.results, "result");
     Ok(format!(
         "the issuer says that {checkers} confirmed {sample} of the {results} of lot {id}, {this}, for a price of {cost}"
     ))
 }
 
-fn awards(receipt: &Value) -> Result<String, String> {
-    let job: JobId = stated(receipt, "job_id")?;
-    let weights = award::weights(receipt).ok_or("it has no valid policy")?;
-    if !receipt["max_price"].is_null() {
-        stated::<Price>(receipt, "max_price")?;
-    }
+fn awards(receipt: &Receipt) -> Result<String, String> {
+    let job: JobId = stated(&receipt.job_id, "job_id")?;
+    let weights = award::weights(&receipt.policy, receipt.weights.as_ref()).ok_or("it has no valid policy")?;
+    let most = max_price(receipt)?;
     let (mut judged, mut gone, mut passed_over) = (0, 0, 0);
     for shown in listed_awards(receipt)? {
-        let attempt = number(&shown["attempt"]).ok_or("an award has no attempt")?;
-        let max_price = award::ceiling(receipt, shown).ok_or("it has no valid price_escalation or times")?;
-        let deal = AwardTerms { job, attempt, max_price, weights };
-        if shown["evidence"].is_null() {
-            let price: Price = stated(shown, "price")?;
+        let max_price = award::ceiling(most, receipt.price_escalation.as_ref(), &receipt.queued_at, shown);
+        let (attempt, max_price) = (shown.attempt, max_price.ok_or("it has no valid price_escalation or times")?);
+        let deal = AwardTerms { job, max_price, weights };
+        if shown.evidence.is_none() {
+            let price: Price = stated(&shown.price, "price")?;
             if max_price.is_some_and(|most| price > most) {
                 return Err(format!("the price of attempt {attempt} is above the job's offer"));
             }
@@ -321,24 +321,25 @@ fn awards(receipt: &Value) -> Result<String, String> {
     Ok(format!("{judged} awards follow from the recorded bids, and the winners signed theirs{better}{kept}"))
 }
 
-fn listed_awards(receipt: &Value) -> Result<Vec<&Value>, String> {
+fn listed_awards(receipt: &Receipt) -> Result<Vec<&AwardBody>, String> {
     if let Some(award) = award_without_result(receipt) {
         return Ok(vec![award]);
     }
     let runs = runs(receipt)?;
-    if runs.iter().any(|run| ["worker_id", "attempt"].iter().any(|field| run["award"][field] != run[field])) {
+    if runs.iter().any(|run| run.award.worker_id != run.worker_id || run.award.attempt != run.attempt) {
         return Err("an award belongs to another run".to_owned());
     }
-    Ok(runs.iter().map(|run| &run["award"]).collect())
+    Ok(runs.iter().map(|run| &run.award).collect())
 }
 
 /// The award of a metered job that was cancelled or failed.
-fn award_without_result(receipt: &Value) -> Option<&Value> {
-    Some(&receipt["metered"]["award"]).filter(|award| !award.is_null())
+fn award_without_result(receipt: &Receipt) -> Option<&AwardBody> {
+    receipt.metered.as_ref()?.award.as_ref()
 }
 
-fn file(receipt: &Value, name: &str, found: Digest) -> Result<String, String> {
-    let wanted: Digest = stated(receipt, &format!("{name}_sha256"))?;
+fn file(receipt: &Receipt, name: &str, found: Digest) -> Result<String, String> {
+    let shown = if name == "input" { &receipt.input_sha256 } else { &receipt.output_sha256 };
+    let wanted: Digest = stated(shown, &format!("{name}_sha256"))?;
     if found == wanted {
         Ok(format!("the file is the job's {name}"))
     } else {
@@ -346,20 +347,21 @@ fn file(receipt: &Value, name: &str, found: Digest) -> Result<String, String> {
     }
 }
 
-fn runs(receipt: &Value) -> Result<&[Value], String> {
-    let runs = receipt["runs"].as_array().filter(|runs| !runs.is_empty());
-    runs.map(Vec::as_slice).ok_or_else(|| "it has no results".to_owned())
+fn runs(receipt: &Receipt) -> Result<&[ReceiptRun], String> {
+    if receipt.runs.is_empty() { Err("it has no results".to_owned()) } else { Ok(&receipt.runs) }
+}
+
+fn max_price(receipt: &Receipt) -> Result<Option<Price>, String> {
+    receipt.max_price.as_ref().map(|most| stated(most, "max_price")).transpose()
 }
 
 /// A required field, parsed. It must have exactly the form in which a node writes it.
-fn stated<T: std::str::FromStr + std::fmt::Display>(of: &Value, field: &str) -> Result<T, String> {
-    let value: Option<T> = read(&of[field]);
-    let same = |value: &T| of[field].as_str() == Some(value.to_string().as_str());
-    value.filter(same).ok_or_else(|| format!("it has no valid {field}"))
+fn stated<T: std::str::FromStr + std::fmt::Display>(text: &str, field: &str) -> Result<T, String> {
+    text.parse().ok().filter(|value: &T| value.to_string() == text).ok_or_else(|| format!("it has no valid {field}"))
 }
 
-fn bytes(value: &Value) -> Option<Vec<u8>> {
-    BASE64.decode(value.as_str()?).ok()
+fn bytes(text: &str) -> Option<Vec<u8>> {
+    BASE64.decode(text).ok().filter(|bytes| !bytes.is_empty())
 }
 
 #[cfg(test)]

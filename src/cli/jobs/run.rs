@@ -7,7 +7,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ciro_base::files::parent;
-use serde_json::Value;
+use ciro_bodies::job_error::ErrorBody;
+use ciro_bodies::job_result::ResultBody;
+use ciro_bodies::job_status::JobStatus;
+use ciro_domain::JobState;
 
 use super::awaited_end::AwaitedEnd;
 use super::download;
@@ -15,6 +18,8 @@ use super::logs::{Log, Style};
 use super::wait::{self, Limit};
 use crate::Remote;
 use crate::connection::client::{Client, job_path};
+use crate::connection::typed::{Job, Typed};
+use crate::error::printable;
 use crate::error::{Failure, Kind};
 use crate::submit::submission_log::interrupted;
 use crate::submit::{self, JobArgs};
@@ -49,7 +54,7 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
     let directory = args.output_dir.as_deref().map(download::empty_directory).transpose()?;
     let end = AwaitedEnd::default();
     let job = submit::one(&args.job, directory.is_some(), &end, client).await?;
-    let id = output::cell(&job["id"]);
+    let id = job.id();
     say(&format!("job {id} was accepted"));
     let limit = args.wait_timeout.map(|secs| Duration::from_secs(secs.min(u32::MAX.into())));
     let work = async {
@@ -63,10 +68,13 @@ pub async fn run(args: Args, client: &Client, remote: &Remote) -> Result<(), Fai
         };
         wait::judge(&[ended])
             .map_err(|failure| failure.hint(format!("`ciro-coordinator job logs {id}` shows its log")))?;
-        let result = if result.is_null() { download::read_result(client, &id).await? } else { result };
+        let result = match result {
+            Some(result) => result,
+            None => download::read_result(client, &id).await?,
+        };
         if let Some(directory) = &directory {
             download::Wanted::of(&id, &result)?.save_or_unpack(client, directory, Some("output")).await?;
-            return if remote.json { output::json(&result) } else { Ok(()) };
+            return if remote.json { output::json(&result.raw) } else { Ok(()) };
         }
         download::deliver(client, &id, &result, to.as_deref(), args.raw, remote).await
     };
@@ -94,14 +102,14 @@ fn check_destination(path: &Path) -> Result<(), Failure> {
 async fn follow(
     client: &Client,
     id: &str,
-    job: &Value,
+    job: &Job,
     end: &AwaitedEnd,
     outlasts_outages: bool,
-) -> Result<(Value, Value), Failure> {
+) -> Result<(Job, Option<Typed<ResultBody>>), Failure> {
     // Standard output must be read separately if it may be the result.
-    let merges = job["container"]["outputs"] == true;
+    let merges = job.container.as_ref().is_some_and(|container| container.outputs);
     let log = Log { client, id, stream: None, merges, tail: None, follow: true, style: Style::Messages };
-    let shown = if job["redundancy"] == 1 { log.show_from(1).await } else { log.show(None).await };
+    let shown = if job.redundancy == 1 { log.show_from(1).await } else { log.show(None).await };
     let is_shown = shown.is_ok();
     if let Some(failure) = shown.err().filter(|failure| !failure.has_code("unknown_attempt")) {
         say(&format!("warning: the log is not shown: {}", failure.message));
@@ -110,21 +118,19 @@ async fn follow(
         Some(ended) => ended,
         None => {
             let limit = Limit::none().outlasting_outages(outlasts_outages);
-            let ended = wait::wait(client, id, job["submitted_index"].as_u64(), limit).await;
+            let ended = wait::wait(client, id, Some(job.submitted_index), limit).await;
             let advice = format!("the job was not cancelled\n       {}", next_steps(id));
-            (ended.map_err(|failure| failure.hint(advice))?, Value::Null)
+            (ended.map_err(|failure| failure.hint(advice))?, None)
         }
     };
-    super::checkpoint_warnings::warn(id, &job);
+    super::checkpoint_warnings::warn(id, &job.checkpoint_warnings);
     // The other lines of the error are the end of the log, which stands right above.
     if is_shown
         && std::io::stderr().is_terminal()
-        && job["error"]["code"] == "exit_code"
-        && let Some(detail) = job["error"]["detail"].as_str()
+        && let Some(ErrorBody { detail, .. }) = job.error.as_mut().filter(|error| error.code == "exit_code")
         && detail.lines().count() > 2
     {
-        job["error"]["detail"] =
-            detail.lines().take(1).chain(detail.lines().last()).collect::<Vec<_>>().join(": ").into();
+        *detail = detail.lines().take(1).chain(detail.lines().last()).collect::<Vec<_>>().join(": ");
     }
     Ok((job, result))
 }
@@ -144,11 +150,11 @@ async fn say_progress(client: &Client, id: &str) -> std::convert::Infallible {
     let (call, mut said) = (crate::connection::call::Call::get(format!("{}/status", job_path(id))), String::new());
     loop {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let status = client.call(&call).await.map(|answer| answer.body).unwrap_or_default();
-        let percent = status["progress"].as_f64().map(|part| format!(" {:.0} %", part * 100.0));
-        let message = status["progress_message"].as_str().map(|text| format!(" {}", crate::error::printable(text)));
+        let Ok(status) = client.read::<JobStatus>(&call).await else { continue };
+        let percent = status.progress.map(|part| format!(" {:.0} %", part * 100.0));
+        let message = status.progress_message.as_ref().map(|text| format!(" {}", printable(text)));
         let now: String = percent.into_iter().chain(message).collect();
-        if status["state"] == "running" && !now.is_empty() && now != said {
+        if status.state == JobState::Running && !now.is_empty() && now != said {
             say(&format!("progress:{now}"));
             said = now;
         }

@@ -6,12 +6,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_bodies::explanation::Explanation;
+use ciro_bodies::job_error::ErrorBody;
+use ciro_domain::JobState;
 use ciro_domain::basics::plural::counted_as;
 use futures::{StreamExt, stream};
 use indicatif::ProgressBar;
-use serde_json::Value;
 
 use crate::connection::client::{Call, Client, job_path};
+use crate::connection::typed::Job;
 use crate::error::{Failure, Kind, printable};
 use crate::money::{amounts, currency};
 use crate::terminal::output;
@@ -92,7 +95,7 @@ impl Limit {
 /// # Errors
 ///
 /// Also if `limit` passes first, with [`Kind::Timeout`].
-pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Limit) -> Result<Value, Failure> {
+pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Limit) -> Result<Job, Failure> {
     loop {
         let left = limit.left();
         // The request takes whole seconds: at least one while there is time left, then 0 for a last check.
@@ -102,19 +105,19 @@ pub(crate) async fn wait(client: &Client, id: &str, seen: Option<u64>, limit: Li
             Some(index) => call.query("min_index", index),
             None => call.query("consistency", "linearizable"),
         };
-        let answer = match client.call(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await {
-            Ok(answer) => answer,
+        let job: Job = match client.read(&call.limit(Duration::from_secs(held) + Duration::from_secs(10))).await {
+            Ok(job) => job,
             Err(failure) => {
                 limit.outlast(with_next_steps(failure, id)).await?;
                 continue;
             }
         };
-        super::checkpoint_warnings::warn(id, &answer.body);
-        if is_final(&answer.body) {
-            return Ok(answer.body);
+        super::checkpoint_warnings::warn(id, &job.checkpoint_warnings);
+        if job.state.is_final() {
+            return Ok(job);
         }
         if limit.left().is_zero() {
-            let state = output::cell(&answer.body["state"]);
+            let state = printable(job.state.as_str());
             let message = format!("job {id} is still {state} after {} s", limit.total.as_secs());
             return Err(Failure::new(Kind::Timeout, message).hint(format!(
                 "`ciro-coordinator job explain {id}` shows the reason; `job wait {id}` continues waiting"
@@ -142,16 +145,15 @@ pub(crate) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infal
     loop {
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(EXPLAIN_PAUSE_MAX);
-        let Ok(answer) = client.call(&Call::get(format!("{}/explain", job_path(id)))).await else { continue };
-        super::checkpoint_warnings::warn(id, &answer.body);
-        if let (Some(reason), Some(detail)) = (answer.body["reason"].as_str(), answer.body["detail"].as_str())
-            && !STATES.contains(&reason)
-            && said != detail
-        {
+        let Some(Explanation { reason, detail, checkpoint_warnings, .. }) = explanation(client, id).await else {
+            continue;
+        };
+        super::checkpoint_warnings::warn(id, &checkpoint_warnings);
+        if !STATES.contains(&reason.as_str()) && said != detail {
             currency::use_for_display(client).await;
-            let shown = amounts::in_reason(reason, detail, &std::io::stderr());
+            let shown = amounts::in_reason(&reason, &detail, &std::io::stderr());
             say(&format!("job {id} waits: {}", printable(&shown)));
-            detail.clone_into(&mut said);
+            said = detail;
         }
     }
 }
@@ -163,10 +165,10 @@ async fn say_if_money_lacks(client: &Client, ids: &[String], ended: &AtomicUsize
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(EXPLAIN_PAUSE_MAX);
         let Some(id) = ids.get(ended.load(Ordering::Relaxed)) else { break };
-        if let Ok(answer) = client.call(&Call::get(format!("{}/explain", job_path(id)))).await
-            && let Some(reason @ ("balance_low" | "price_too_low")) = answer.body["reason"].as_str()
+        if let Some(answer) = explanation(client, id).await
+            && let reason @ ("balance_low" | "price_too_low") = answer.reason.as_str()
         {
-            let shown = amounts::in_reason(reason, &output::cell(&answer.body["detail"]), &std::io::stderr());
+            let shown = amounts::in_reason(reason, &printable(&answer.detail), &std::io::stderr());
             bar.suspend(|| say(&format!("job {id} waits: {shown}")));
             break;
         }
@@ -174,37 +176,37 @@ async fn say_if_money_lacks(client: &Client, ids: &[String], ended: &AtomicUsize
     std::future::pending().await
 }
 
-pub(crate) fn is_final(job: &Value) -> bool {
-    matches!(job["state"].as_str(), Some("completed" | "failed" | "cancelled"))
+async fn explanation(client: &Client, id: &str) -> Option<Explanation> {
+    Some(client.read(&Call::get(format!("{}/explain", job_path(id)))).await.ok()?.body)
 }
 
 /// Says once for each command that a job has paid for far more time than it used, and what helps.
-pub(crate) fn warn_of_unused_time(jobs: &[Value]) {
+pub(crate) fn warn_of_unused_time(jobs: &[Job]) {
     static WARNING: Once = Once::new();
-    let Some((job, paid_ms)) = jobs.iter().find_map(|job| Some((job, job["paid_for_ms"].as_u64()?))) else { return };
+    let Some((job, paid_ms)) = jobs.iter().find_map(|job| Some((job, job.paid_for_ms?))) else { return };
     WARNING.call_once(|| {
         say(&format!(
             "warning: job {} has paid for its whole timeout of {}, at least ten times its run time. To pay less, use \
              --metered, a shorter --timeout, or workers with price.charge_time_used",
-            output::cell(&job["id"]),
+            job.id(),
             output::duration(paid_ms / 1_000)
         ));
     });
 }
 
-fn warn_of_raised_calls(jobs: &[Value]) {
-    let Some(first) = jobs.iter().find(|job| job["raised_calls"].is_u64()) else { return };
-    let calls: u64 = jobs.iter().filter_map(|job| job["raised_calls"].as_u64()).sum();
-    let calls = counted_as(usize::try_from(calls).unwrap_or(usize::MAX), "call has", "calls have");
-    say(&format!("warning: {calls} raised an exception; `job logs {}` shows one", output::cell(&first["id"])));
+fn warn_of_raised_calls(jobs: &[Job]) {
+    let Some(first) = jobs.iter().find(|job| job.raised_calls.is_some()) else { return };
+    let calls: u64 = jobs.iter().filter_map(|job| job.raised_calls.map(u64::from)).sum();
+    let calls = counted_as(calls, "call has", "calls have");
+    say(&format!("warning: {calls} raised an exception; `job logs {}` shows one", first.id()));
 }
 
 /// Returns an error unless every job completed.
-pub(crate) fn judge(jobs: &[Value]) -> Result<(), Failure> {
+pub(crate) fn judge(jobs: &[Job]) -> Result<(), Failure> {
     warn_of_unused_time(jobs);
-    jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&output::cell(&job["id"]), job));
+    jobs.iter().for_each(|job| super::checkpoint_warnings::warn(&job.id(), &job.checkpoint_warnings));
     warn_of_raised_calls(jobs);
-    let unchecked = jobs.iter().filter(|job| job["check"]["state"] == "unchecked").count();
+    let unchecked = jobs.iter().flat_map(|job| &job.check).filter(|check| check.state == "unchecked").count();
     if unchecked > 0 {
         say(&format!(
             "warning: {} not repeatable: use --check-with",
@@ -215,21 +217,25 @@ pub(crate) fn judge(jobs: &[Value]) -> Result<(), Failure> {
             )
         ));
     }
-    let bad: Vec<&Value> = jobs.iter().filter(|job| job["state"] != "completed").collect();
+    let bad: Vec<&Job> = jobs.iter().filter(|job| job.state != JobState::Completed).collect();
     match bad.as_slice() {
         [] => Ok(()),
         [job] => {
-            let error = |key: &str| job["error"][key].as_str().filter(|text| !text.is_empty());
-            let (id, state) = (output::cell(&job["id"]), output::cell(&job["state"]));
-            // The detail of a timeout begins with "after".
-            let cause = if error("code") == Some("timeout") && error("detail").is_some() { "timeout " } else { "" };
-            let why =
-                error("detail").or(error("code")).map(|why| format!(": {cause}{}", indented(why))).unwrap_or_default();
-            Err(Failure::new(Kind::JobFailed, format!("job {id} {state}{why}")))
+            let why = job.error.as_ref().map(|ErrorBody { code, detail, .. }| match code.as_str() {
+                _ if detail.is_empty() => format!(": {}", indented(code)),
+                // The detail of a timeout begins with "after".
+                "timeout" => format!(": timeout {}", indented(detail)),
+                _ => format!(": {}", indented(detail)),
+            });
+            let state = printable(job.state.as_str());
+            Err(Failure::new(Kind::JobFailed, format!("job {} {state}{}", job.id(), why.unwrap_or_default())))
         }
         many => {
-            let of_batch = many.iter().find(|job| job["error"]["code"] == ciro_domain::trust::check::NOT_REPEATABLE);
-            let why = of_batch.map(|job| format!(": {}", output::cell(&job["error"]["detail"]))).unwrap_or_default();
+            let of_batch = many
+                .iter()
+                .flat_map(|job| &job.error)
+                .find(|error| error.code == ciro_domain::trust::check::NOT_REPEATABLE);
+            let why = of_batch.map(|error| format!(": {}", printable(&error.detail))).unwrap_or_default();
             Err(Failure::new(Kind::JobFailed, format!("{} of {} jobs did not complete{why}", many.len(), jobs.len())))
         }
     }
@@ -240,7 +246,7 @@ pub(crate) async fn wait_for(
     client: &Client,
     jobs: Vec<(String, Option<u64>)>,
     limit: Limit,
-) -> Vec<Result<Value, Failure>> {
+) -> Vec<Result<Job, Failure>> {
     let bar = output::progress(jobs.len() as u64, "waiting");
     let ids: Vec<String> = jobs.iter().map(|(id, _)| id.clone()).collect();
     let ended_in_order = AtomicUsize::new(0);

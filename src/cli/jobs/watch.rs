@@ -6,12 +6,18 @@
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_bodies::cluster::StatusBody;
+use ciro_bodies::job_events::{CauseBody, TransitionBody};
+use ciro_bodies::logs::ProgressEvent;
 use serde_json::Value;
 
 use super::wait;
 use crate::connection::client::{Call, Client, fresh, job_path, segment};
+use crate::connection::typed::Typed;
 use crate::error::{Failure, printable};
 use crate::terminal::output;
+
+type Entry = Typed<TransitionBody>;
 
 /// The history is read at least this often, even without events.
 const REREAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -48,8 +54,8 @@ impl<'c> Events<'c> {
 
     /// Events from now on. Starts at a known event, so none is missed if the stream breaks before the first one.
     async fn from_now(client: &'c Client, path: String) -> Result<Self, Failure> {
-        let status = client.call(&Call::get("/status")).await?.body;
-        Ok(Self { last_id: status["journal_seq"].as_u64().map(|newest| newest.to_string()), ..Self::new(client, path) })
+        let status: StatusBody = client.read(&Call::get("/status")).await?.body;
+        Ok(Self { last_id: Some(status.journal_seq.to_string()), ..Self::new(client, path) })
     }
 
     /// The next event. If the stream breaks, it reconnects and continues after the last event. Cancel safe.
@@ -140,13 +146,13 @@ pub async fn job(client: &Client, id: &str, as_json: bool) -> Result<(), Failure
     let mut events = Events::new(client, format!("/events?job={}", segment(id)));
     let mut shown = Shown::default();
     loop {
-        let job = client.call(&fresh(&job_path(id))).await?.body;
+        let job = client.job(id).await?;
         let history = client.call(&fresh(&format!("{}/events", job_path(id)))).await?.body;
-        let entries = history["events"].as_array().map(Vec::as_slice).unwrap_or_default();
-        for entry in shown.news(entries) {
+        let entries = Entry::all(history["events"].as_array().cloned().unwrap_or_default())?;
+        for entry in shown.news(&entries) {
             show(entry, as_json)?;
         }
-        if wait::is_final(&job) {
+        if job.state.is_final() {
             super::large_outputs::warn_of_unstored(client, std::slice::from_ref(&job)).await;
             return wait::judge(&[job]);
         }
@@ -169,40 +175,36 @@ struct Shown {
 }
 
 impl Shown {
-    fn news<'e>(&mut self, entries: &'e [Value]) -> Vec<&'e Value> {
-        let index_of = |entry: &Value| entry["index"].as_u64().unwrap_or_default();
-        let old = |entry: &&Value| index_of(entry) < self.index;
-        let news: Vec<&Value> = entries.iter().skip_while(old).collect();
-        let seen = news.iter().take_while(|entry| index_of(entry) == self.index).count().min(self.of_index);
+    fn news<'e>(&mut self, entries: &'e [Entry]) -> Vec<&'e Entry> {
+        let old = |entry: &&Entry| entry.index < self.index;
+        let news: Vec<&Entry> = entries.iter().skip_while(old).collect();
+        let seen = news.iter().take_while(|entry| entry.index == self.index).count().min(self.of_index);
         if let Some(last) = news.last() {
-            self.index = index_of(last);
-            self.of_index = news.iter().filter(|entry| index_of(entry) == self.index).count();
+            self.index = last.index;
+            self.of_index = news.iter().filter(|entry| entry.index == self.index).count();
         }
         news.into_iter().skip(seen).collect()
     }
 }
 
-fn show(entry: &Value, as_json: bool) -> Result<(), Failure> {
+fn show(entry: &Entry, as_json: bool) -> Result<(), Failure> {
     if as_json {
-        return output::line(&entry.to_string());
+        return output::line(&entry.raw.to_string());
     }
-    let cell = |key: &str| output::cell(&entry[key]);
-    let worker = entry["worker_id"].as_str().map(printable).unwrap_or_default();
-    let (at, state, cause) = (cell("at"), cell("state"), cell("cause"));
-    output::line(format!("{at}  {state:<10} attempt {:<3} {cause:<14} {worker}", cell("attempt")).trim_end())
+    let TransitionBody { at, state, attempt, cause: CauseBody(cause), worker_id, .. } = &entry.body;
+    let worker = worker_id.as_deref().unwrap_or_default();
+    output::line(printable(&format!("{at}  {state:<10} attempt {attempt:<3} {cause:<14} {worker}")).trim_end())
 }
 
 /// Shows the progress that the attempt reports.
 fn show_progress(data: &str, as_json: bool) -> Result<(), Failure> {
-    let said: Value = serde_json::from_str(data).unwrap_or_default();
+    let said = Typed::<ProgressEvent>::of(serde_json::from_str(data).unwrap_or_default())?;
     if as_json {
-        return output::line(&said.to_string());
+        return output::line(&said.raw.to_string());
     }
-    let share = said["progress"].as_f64().map(|share| format!("{:.1} %", share * 100.0)).unwrap_or_default();
-    let message = said["message"].as_str().map(printable).unwrap_or_default();
-    output::line(
-        format!("{:24}  progress   attempt {:<3} {share:<14} {message}", "", output::cell(&said["attempt"])).trim_end(),
-    )
+    let share = said.progress.map(|share| format!("{:.1} %", share * 100.0)).unwrap_or_default();
+    let message = printable(&said.message);
+    output::line(format!("{:24}  progress   attempt {:<3} {share:<14} {message}", "", said.attempt).trim_end())
 }
 
 #[cfg(test)]
@@ -211,8 +213,8 @@ mod tests {
 
     #[test]
     fn a_history_continues_where_it_stopped() {
-        let entries = |indexes: &[u64]| -> Vec<Value> {
-            indexes.iter().map(|index| serde_json::json!({ "index": index })).collect()
+        let entries = |indexes: &[u64]| -> Vec<Entry> {
+            Entry::all(indexes.iter().map(|index| serde_json::json!({ "index": index })).collect()).unwrap()
         };
         let mut shown = Shown::default();
         assert_eq!(shown.news(&entries(&[1, 4, 4])).len(), 3);

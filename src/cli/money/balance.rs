@@ -1,5 +1,6 @@
 //! `balance …`: what clients have for their prepaid jobs.
 
+use ciro_bodies::access::Me;
 use serde_json::json;
 
 use super::booked_amount::BookedAmount;
@@ -7,7 +8,7 @@ use super::{books, currency, unit};
 use crate::Remote;
 use crate::cluster::members::rows;
 use crate::connection::client::{Call, Client, fresh};
-use crate::error::{Failure, printable};
+use crate::error::{Failure, Kind, printable};
 use crate::external::chain;
 use crate::external::chain::args::{Deposit, Withdraw};
 use crate::terminal::output;
@@ -107,12 +108,16 @@ async fn change(path: &str, args: Change, nodes: &Client, remote: &Remote) -> Re
     }
     let send = async |call: &Call| show(nodes, call, remote).await;
     let shown = super::entry_key::send_once(Call::post(path).body(body), args.idempotency_key, send).await;
-    shown.map_err(|failure| match failure.message.contains("no token belongs") {
-        true => failure.hint(
+    match shown {
+        Err(refused) if refused.kind == Kind::Refused && has_no_token(&args.client, nodes).await => Err(refused.hint(
             "`token list` shows the clients. For an invited person who has not logged in, run `balance bind` first",
-        ),
-        false => failure,
-    })
+        )),
+        shown => shown,
+    }
+}
+
+async fn has_no_token(client: &str, nodes: &Client) -> bool {
+    crate::rights::token::tokens(nodes).await.is_ok_and(|all| all.iter().all(|token| token.client != client))
 }
 
 async fn bind(client: &str, max_price: Option<BookedAmount>, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
@@ -121,7 +126,7 @@ async fn bind(client: &str, max_price: Option<BookedAmount>, nodes: &Client, rem
     let body = json!({"client": client, "max_price": max_price.map(|price| price.to_string())});
     show(nodes, &Call::post("/balances/bind").body(body).idempotent(), remote).await?;
     output::say("The balance pays for the jobs that this client submits from now on. Earlier ones stay as they are.");
-    if nodes.call(&Call::get("/access/me")).await?.body["required"] == false {
+    if !nodes.read::<Me>(&Call::get("/access/me")).await?.required {
         output::say(
             "warning: the cluster also takes jobs without a token, which no balance limits: run `access require`",
         );

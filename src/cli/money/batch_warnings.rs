@@ -5,18 +5,15 @@
 //!
 //! Invariant: a single job and a trivial amount get no warning.
 
+use ciro_domain::JobState;
 use ciro_domain::Price;
 use ciro_domain::money::currency::{self, Currency, show};
 use ciro_submission::json_format::parse_time;
-use serde_json::Value;
 
 use super::bill::amount;
 use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::terminal::output::{self, say};
-
-/// The fields of a job that the warnings read.
-pub(crate) const FIELDS: [&str; 9] =
-    ["state", "price", "owed", "rounding", "used_ms", "worker_trusted", "timeout_secs", "assigned_at", "finished_at"];
 
 /// A timeout of more than this many runs is a risk.
 const RISKY_RUNS: u64 = 30;
@@ -28,19 +25,19 @@ const TRIVIAL_RISK_CENTS: u128 = 500;
 const PROPOSED_RUNS: u64 = 10;
 const PROPOSED_MIN_SECS: u64 = 10;
 
-type Warning = fn(&[&Value], Option<&Currency>) -> Option<String>;
+type Warning = fn(&[&Job], Option<&Currency>) -> Option<String>;
 
 /// Prints both warnings after a wait.
-pub(crate) async fn warn(jobs: &[Value], client: &Client) {
+pub(crate) async fn warn(jobs: &[Job], client: &Client) {
     tell(&[of_rounding, of_timeout], &Vec::from_iter(jobs), client).await;
 }
 
-pub(crate) async fn warn_of_rounding(jobs: &[&Value], client: &Client) {
+pub(crate) async fn warn_of_rounding(jobs: &[&Job], client: &Client) {
     tell(&[of_rounding], jobs, client).await;
 }
 
 /// A currency only makes more amounts trivial, so the node is asked for it only if there may be a warning.
-async fn tell(warnings: &[Warning], jobs: &[&Value], client: &Client) {
+async fn tell(warnings: &[Warning], jobs: &[&Job], client: &Client) {
     if jobs.len() < 2 || warnings.iter().all(|warning| warning(jobs, None).is_none()) {
         return;
     }
@@ -50,9 +47,9 @@ async fn tell(warnings: &[Warning], jobs: &[&Value], client: &Client) {
     }
 }
 
-fn of_rounding(jobs: &[&Value], currency: Option<&Currency>) -> Option<String> {
-    let owed: Price = jobs.iter().filter_map(|job| amount(&job["owed"])).sum();
-    let rounding: f64 = jobs.iter().filter_map(|job| job["rounding"].as_f64()).sum();
+fn of_rounding(jobs: &[&Job], currency: Option<&Currency>) -> Option<String> {
+    let owed: Price = jobs.iter().filter_map(|job| amount(&job.owed)).sum();
+    let rounding: f64 = jobs.iter().filter_map(|job| job.rounding).sum();
     let is_most = rounding * 2.0 > owed.0 as f64;
     (is_most && rounding >= currency::cent(currency).0 as f64).then(|| {
         format!(
@@ -65,11 +62,11 @@ fn of_rounding(jobs: &[&Value], currency: Option<&Currency>) -> Option<String> {
     })
 }
 
-fn of_timeout(jobs: &[&Value], currency: Option<&Currency>) -> Option<String> {
-    let completed = jobs.iter().copied().filter(|job| job["state"] == "completed");
+fn of_timeout(jobs: &[&Job], currency: Option<&Currency>) -> Option<String> {
+    let completed = jobs.iter().copied().filter(|job| job.state == JobState::Completed);
     let longest_ms = completed.clone().filter_map(run_ms).max()?;
-    let by_time = completed.filter(|job| job["worker_trusted"] == false && job["used_ms"].is_u64());
-    let bids = by_time.filter_map(|job| Some((amount(&job["price"])?, job["timeout_secs"].as_u64()?)));
+    let by_time = completed.filter(|job| !job.worker_trusted && job.used_ms.is_some());
+    let bids = by_time.filter_map(|job| Some((amount(&job.price)?, u64::from(job.timeout_secs))));
     let risk: Price = bids.clone().map(|(bid, _)| bid).sum();
     let (bid, timeout_secs) = bids.max()?;
     let proposed = (longest_ms * PROPOSED_RUNS).div_ceil(1_000).max(PROPOSED_MIN_SECS);
@@ -85,9 +82,9 @@ fn of_timeout(jobs: &[&Value], currency: Option<&Currency>) -> Option<String> {
     })
 }
 
-fn run_ms(job: &Value) -> Option<u64> {
-    let time = |field: &str| parse_time(job[field].as_str()?);
-    job["used_ms"].as_u64().or_else(|| Some(time("finished_at")?.since(time("assigned_at")?)))
+fn run_ms(job: &Job) -> Option<u64> {
+    let time = |time: &Option<String>| parse_time(time.as_ref()?);
+    job.used_ms.or_else(|| Some(time(&job.finished_at)?.since(time(&job.assigned_at)?)))
 }
 
 #[cfg(test)]
@@ -96,11 +93,12 @@ mod tests {
 
     use super::*;
 
-    fn job(used_ms: u64, is_trusted: bool) -> Value {
-        json!({
+    fn job(used_ms: u64, is_trusted: bool) -> Job {
+        Job::of(json!({
             "state": "completed", "price": "36050", "timeout_secs": 3_600, "used_ms": used_ms,
             "worker_trusted": is_trusted,
-        })
+        }))
+        .unwrap()
     }
 
     #[test]
@@ -121,8 +119,8 @@ mod tests {
 
     #[test]
     fn rounding_is_told_if_it_is_most_of_the_bill_and_at_least_a_cent() {
-        let short = json!({"owed": "1", "rounding": 0.997});
-        let long = json!({"owed": "30"});
+        let short = Job::of(json!({"owed": "1", "rounding": 0.997})).unwrap();
+        let long = Job::of(json!({"owed": "30"})).unwrap();
         let mut jobs = vec![&short; 30];
         let told = of_rounding(&jobs, Currency::new("EUR", 2).as_ref()).unwrap();
         assert!(told.contains("next 0.01 EUR, and that makes up 99 % of the 0.30 EUR"), "{told}");

@@ -3,20 +3,17 @@
 use std::collections::HashSet;
 use std::io::IsTerminal;
 
+use ciro_bodies::job::JobBody;
+use ciro_domain::JobState;
 use ciro_domain::Price;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::amounts;
 use crate::connection::client::{Client, fresh};
 use crate::connection::pages::pages;
+use crate::connection::typed::Job;
 use crate::error::Failure;
-use crate::jobs::wait::is_final;
 use crate::terminal::output::counted;
-
-/// The fields of a job that a bill reads, besides those in a list of jobs.
-pub(crate) const FIELDS: [&str; 8] =
-    ["owed", "tokens", "check", "check_of", "shares", "runs", "save_every_secs", "worker_name"];
 
 #[derive(Serialize)]
 pub(crate) struct Bill {
@@ -35,25 +32,25 @@ pub(crate) struct Bill {
 }
 
 impl Bill {
-    pub async fn of(jobs: &[Value], client: &Client) -> Result<Self, Failure> {
+    pub async fn of(jobs: &[Job], client: &Client) -> Result<Self, Failure> {
         let checks = checks_of(jobs, client, ("state", "all")).await?;
         Ok(Self::sum(&distinct(jobs, &checks)))
     }
 
     /// `all` has each job and each check once.
-    pub fn sum(all: &[&Value]) -> Self {
-        let (ended, unfinished): (Vec<&Value>, Vec<&Value>) = all.iter().copied().partition(|job| is_final(job));
-        let checks = ended.iter().copied().filter(|job| job["check_of"].is_string());
-        let tokens = |side: &str| ended.iter().filter_map(|job| job["tokens"][side].as_u64()).sum();
+    pub fn sum(all: &[&Job]) -> Self {
+        let (ended, unfinished): (Vec<&Job>, Vec<&Job>) = all.iter().copied().partition(|job| job.state.is_final());
+        let checks = ended.iter().copied().filter(|job| job.check_of.is_some());
+        let tokens = ended.iter().flat_map(|job| &job.tokens);
         Self {
-            input_tokens: tokens("input"),
-            output_tokens: tokens("output"),
+            input_tokens: tokens.clone().map(|tokens| u64::from(tokens.input)).sum(),
+            output_tokens: tokens.map(|tokens| u64::from(tokens.output)).sum(),
             jobs: ended.len() - checks.clone().count(),
-            owed: ended.iter().copied().filter_map(owed).sum(),
+            owed: ended.iter().filter_map(|job| owed(job)).sum(),
             checks: checks.clone().count(),
-            owed_for_checks: checks.filter_map(owed).sum(),
+            owed_for_checks: checks.filter_map(|job| owed(job)).sum(),
             unfinished_jobs: unfinished.len(),
-            awarded: unfinished.iter().filter_map(|job| amount(&job["price"])).sum(),
+            awarded: unfinished.iter().filter_map(|job| amount(&job.price)).sum(),
         }
     }
 
@@ -77,42 +74,39 @@ impl Bill {
 }
 
 /// Each of the jobs and checks once.
-pub(crate) fn distinct<'a>(jobs: &'a [Value], checks: &'a [Value]) -> Vec<&'a Value> {
+pub(crate) fn distinct<'a>(jobs: &'a [Job], checks: &'a [Job]) -> Vec<&'a Job> {
     let mut seen = HashSet::new();
-    jobs.iter().chain(checks).filter(|job| seen.insert(job["id"].as_str())).collect()
+    jobs.iter().chain(checks).filter(|job| seen.insert(&job.id)).collect()
 }
 
 /// Checks have no tags, so they are found by the jobs that they checked. `list` is the parameter that chooses the list.
-pub(crate) async fn checks_of(jobs: &[Value], client: &Client, list: (&str, &str)) -> Result<Vec<Value>, Failure> {
-    let checked = jobs.iter().filter(|job| job["check"].is_object());
-    let Some(since) = checked.clone().filter_map(|job| job["submitted_at"].as_str()).min() else { return Ok(vec![]) };
-    let ids: HashSet<_> = checked.map(|job| job["id"].as_str()).collect();
+pub(crate) async fn checks_of(jobs: &[Job], client: &Client, list: (&str, &str)) -> Result<Vec<Job>, Failure> {
+    let checked = jobs.iter().filter(|job| job.check.is_some());
+    let Some(since) = checked.clone().map(|job| &job.submitted_at).min() else { return Ok(vec![]) };
+    let ids: HashSet<_> = checked.map(|job| Some(&job.id)).collect();
     let call = fresh("/jobs").query(list.0, list.1).query("checks", "true").query("since", since);
-    let mut checks = pages(client, &call, "jobs", usize::MAX).await?.items;
-    checks.retain(|check| ids.contains(&check["check_of"].as_str()));
+    let mut checks = Job::all(pages(client, &call, "jobs", usize::MAX).await?.items)?;
+    checks.retain(|check| ids.contains(&check.check_of.as_ref()));
     Ok(checks)
 }
 
 /// Nodes of version 0.2.0 have no `owed`. There, a completed job owes its price.
-fn owed(job: &Value) -> Option<Price> {
-    amount(&job["owed"]).or_else(|| amount(&job["price"]).filter(|_| job["state"] == "completed"))
+fn owed(job: &JobBody) -> Option<Price> {
+    amount(&job.owed).or_else(|| amount(&job.price).filter(|_| job.state == JobState::Completed))
 }
 
 /// The amount that a job owes, if it has a bill.
-pub(crate) fn billed(job: &Value) -> Option<Price> {
-    owed(job).filter(|owed| owed.0 > 0 || job["state"] == "completed")
+pub(crate) fn billed(job: &JobBody) -> Option<Price> {
+    owed(job).filter(|owed| owed.0 > 0 || job.state == JobState::Completed)
 }
 
-/// Prepares a job for a table, whose column `price` has the bid only until the job has ended.
-pub(crate) fn show_owed_as_price(job: &mut Value) {
-    let has_price = job["price"].is_string();
-    if let Some(owed) = owed(job).filter(|owed| owed.0 > 0 || has_price) {
-        job["price"] = owed.to_string().into();
-    }
+/// The bid of a job, or what it owes once it has ended.
+pub(crate) fn shown_price(job: &JobBody) -> Option<Price> {
+    owed(job).filter(|owed| owed.0 > 0 || job.price.is_some()).or(amount(&job.price))
 }
 
-pub(crate) fn amount(value: &Value) -> Option<Price> {
-    value.as_str()?.parse().ok()
+pub(crate) fn amount(text: &Option<String>) -> Option<Price> {
+    text.as_ref()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -131,9 +125,8 @@ mod tests {
             (json!({"state": "failed", "price": null, "owed": "0"}), json!(null)),
             (json!({"state": "completed", "price": "7"}), json!("7")),
         ];
-        for (mut job, shown) in jobs {
-            show_owed_as_price(&mut job);
-            assert_eq!(job["price"], shown, "{job}");
+        for (job, shown) in jobs {
+            assert_eq!(json!(shown_price(&Job::of(job.clone()).unwrap())), shown, "{job}");
         }
     }
 }

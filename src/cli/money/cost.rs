@@ -1,12 +1,13 @@
 //! `job cost`: the sum of what jobs owe. It reads removed jobs from the history, and says if some may be missing.
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::bill::{self, Bill};
-use super::coverage::{Coverage, warn_of_removed_jobs};
+use super::coverage::{self, warn_of_removed_jobs};
 use super::{batch_warnings, bill_by_worker};
 use crate::Remote;
-use crate::connection::client::{Client, fresh, job_path};
+use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::error::Failure;
 use crate::jobs::groups::{Selection, without_checks};
 use crate::jobs::job_list::{Fields, filtered};
@@ -18,7 +19,7 @@ const ON_NODES: (&str, &str) = ("state", "all");
 const WITH_HISTORY: (&str, &str) = ("order", "ended");
 
 pub async fn run(client: &Client, selection: &Selection, by_worker: bool, remote: &Remote) -> Result<(), Failure> {
-    let coverage = Coverage::of(client).await?;
+    let coverage = coverage::fetch(client).await?;
     let lists: &[_] = if coverage.uses_history { &[ON_NODES, WITH_HISTORY] } else { &[ON_NODES] };
     // A job that is named by its id is either found or an error.
     let missing_before = coverage.complete_since.filter(|_| selection.group().is_some());
@@ -52,10 +53,10 @@ async fn selected(
     selection: &Selection,
     lists: &[(&str, &str)],
     remote: &Remote,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<Job>, Failure> {
     let mut jobs = Vec::new();
     for id in &selection.ids {
-        jobs.push(client.call(&fresh(&job_path(id))).await?.body);
+        jobs.push(client.job(id).await?);
     }
     let Some(group) = selection.group() else { return Ok(jobs) };
     for list in lists {

@@ -3,6 +3,8 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use ciro_bodies::cluster::StatusBody;
+use ciro_bodies::currency::CurrencyBody;
 use ciro_domain::money::currency::{Amount, Currency};
 use serde_json::{Map, Value};
 
@@ -53,16 +55,20 @@ pub(crate) async fn units(name: &str, amount: &Amount, client: &Client) -> Resul
 
 /// The currency of prices.
 pub(crate) async fn fetch(client: &Client) -> Result<Option<Currency>, Failure> {
-    let status = client.call(&Call::get("/status")).await?.body;
-    Ok(of(&status["currency"]).or_else(|| of(&status["unit"])))
+    let status: StatusBody = client.read(&Call::get("/status")).await?.body;
+    Ok(status.currency.or(status.unit).and_then(known))
 }
 
 /// The currency of statements and payouts. It differs only if a chain was added to a cluster with a unit.
 pub(crate) async fn of_books(client: &Client) -> Result<Option<Currency>, Failure> {
-    let status = client.call(&Call::get("/status")).await?.body;
-    Ok(of(&status["unit"]).or_else(|| of(&status["currency"])))
+    let status: StatusBody = client.read(&Call::get("/status")).await?.body;
+    Ok(status.unit.or(status.currency).and_then(known))
 }
 
 pub(crate) fn of(body: &Value) -> Option<Currency> {
-    Currency::new(body["symbol"].as_str()?, body["decimals"].as_u64()?.try_into().ok()?)
+    known(serde_json::from_value(body.clone()).ok()?)
+}
+
+fn known(CurrencyBody { symbol, decimals }: CurrencyBody) -> Option<Currency> {
+    Currency::new(&symbol, decimals)
 }

@@ -7,9 +7,9 @@ use std::io::{IsTerminal, Write};
 use ciro_domain::Price;
 use ciro_domain::basics::plural::counted;
 use ciro_domain::money::currency::{Currency, show};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{bill, currency};
+use super::currency;
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh};
 use crate::error::Failure;
@@ -66,11 +66,12 @@ async fn preview(symbol: Option<&str>, decimals: Option<u32>, nodes: &Client) ->
     let one = Price(10_u128.pow(old.decimals()));
     say(&format!("Nothing is converted. In every balance, limit, bill and closed statement, {}.", change(one)));
 
+    let amount = |value: &Value| value.as_str()?.parse::<Price>().ok();
     let answer = nodes.call(&fresh("/balances")).await?.body;
     let balances = answer["balances"].as_array().map_or(&[][..], Vec::as_slice);
     for balance in balances.iter().take(CLIENTS_SHOWN) {
         for (field, name) in [("available", "available"), ("spent", "spent"), ("max_price", "--max-price")] {
-            if let Some(amount) = bill::amount(&balance[field]).filter(|amount| amount.0 > 0) {
+            if let Some(amount) = amount(&balance[field]).filter(|amount| amount.0 > 0) {
                 say(&format!("  {}, {name}: {}", cell(&balance["client"]), change(amount)));
             }
         }
@@ -81,7 +82,7 @@ async fn preview(symbol: Option<&str>, decimals: Option<u32>, nodes: &Client) ->
 
     let payouts = nodes.call(&fresh("/payouts")).await?.body;
     let payees = payouts["payees"].as_array().into_iter().flatten();
-    let owed: Price = payees.filter_map(|payee| bill::amount(&payee["owed"])).sum();
+    let owed: Price = payees.filter_map(|payee| amount(&payee["owed"])).sum();
     if owed.0 > 0 {
         say(&format!("  owed to the workers' owners: {}", change(owed)));
     }

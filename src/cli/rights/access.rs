@@ -1,10 +1,13 @@
 //! `access …`: whether calls need a token, and what jobs from Kafka may do.
 
+use ciro_bodies::access::Me;
 use serde_json::{Value, json};
 
 use crate::Remote;
 use crate::cluster::members::seconds;
 use crate::connection::client::{Call, Client, fresh};
+use crate::connection::typed::Typed;
+use crate::error::printable;
 use crate::error::{Failure, Kind};
 use crate::terminal::output;
 use crate::terminal::output::say;
@@ -72,7 +75,7 @@ async fn status(client: &Client, remote: &Remote) -> Result<(), Failure> {
         return output::json(&json!({ "access": settings, "caller": caller }));
     }
     let mut rows = rows(&settings);
-    rows.push(vec!["You".to_owned(), who(&caller)]);
+    rows.push(vec!["You".to_owned(), who(&Typed::of(caller)?.body)]);
     output::table(&[], rows)
 }
 
@@ -127,14 +130,12 @@ fn payers(kafka: &Value) -> String {
     format!("{cluster}; jobs may charge {accounts}")
 }
 
-fn who(caller: &Value) -> String {
-    let field = |key: &str| output::cell(&caller[key]);
-    let rights = field("rights");
-    if caller["token"].is_null() {
-        return format!("no token; rights: {rights}");
-    }
-    let end = if caller["expires_at"].is_null() { "never expires".to_owned() } else { field("expires_at") };
-    format!("token {} for {}, client {}; rights: {rights}; {end}", field("token"), field("name"), field("client"))
+fn who(caller: &Me) -> String {
+    let rights = caller.rights.join(", ");
+    let Some(token) = &caller.token else { return printable(&format!("no token; rights: {rights}")) };
+    let [name, client] = [&caller.name, &caller.client].map(|text| text.as_deref().unwrap_or("-"));
+    let end = caller.expires_at.as_deref().unwrap_or("never expires");
+    printable(&format!("token {token} for {name}, client {client}; rights: {rights}; {end}"))
 }
 
 // ------------------------------------------------------------------ requiring tokens
@@ -162,11 +163,12 @@ async fn check_caller(client: &Client, node: usize) -> Result<(), Failure> {
     let because = |reason: &str| format!("nothing was changed: {reason}");
     let caller = client.view(node, "/access/me").await;
     let caller = caller.map_err(|failure| Failure { message: because(&failure.message), ..failure })?;
-    if caller["rights"].as_array().is_some_and(|rights| rights.iter().any(|right| right == "admin")) {
+    let caller = Typed::<Me>::of(caller)?;
+    if caller.rights.iter().any(|right| right == "admin") {
         return Ok(());
     }
     let url = client.nodes().nth(node).unwrap_or_default();
-    let reason = match caller["token"].is_null() {
+    let reason = match caller.token.is_none() {
         true => format!("{url} was shown no token that it knows"),
         false => format!("{url}: the token lacks the right admin"),
     };
@@ -213,8 +215,8 @@ mod tests {
     #[test]
     fn callers_see_their_own_rights() {
         let open = json!({"token": null, "rights": ["operate", "submit"], "required": false});
-        assert_eq!(who(&open), "no token; rights: operate, submit");
+        assert_eq!(who(&Typed::of(open).unwrap().body), "no token; rights: operate, submit");
         let token = json!({"token": "7Hx", "name": "ci", "client": "a", "rights": ["admin"], "expires_at": null});
-        assert_eq!(who(&token), "token 7Hx for ci, client a; rights: admin; never expires");
+        assert_eq!(who(&Typed::of(token).unwrap().body), "token 7Hx for ci, client a; rights: admin; never expires");
     }
 }

@@ -1,11 +1,14 @@
 //! `worker admission|invite|admit|dismiss`: which workers may take part.
 
+use ciro_bodies::access::AdmissionBody;
 use serde_json::{Value, json};
 
 use crate::Remote;
 use crate::cluster::members::seconds;
 use crate::connection::client::{Call, Client, segment};
+use crate::connection::typed::Typed;
 use crate::error::Failure;
+use crate::error::printable;
 use crate::terminal::output;
 
 #[derive(Debug, clap::Subcommand)]
@@ -62,9 +65,9 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
         Command::Admit { id } => client.call(&Call::post(path(&id)).idempotent()).await.map(drop),
         Command::Dismiss { id } => {
             let id = crate::connection::names::worker(client, &id).await?;
-            let admission = client.call(&Call::get("/admission")).await;
+            let admission = client.read::<AdmissionBody>(&Call::get("/admission")).await;
             client.call(&Call::delete(path(&id))).await?;
-            if admission.is_ok_and(|answer| answer.body["closed"] == false) {
+            if admission.is_ok_and(|admission| !admission.closed) {
                 output::say(&format!(
                     "the cluster is open, so this has no effect now: `worker block {id}` keeps it out"
                 ));
@@ -78,9 +81,9 @@ fn show(admission: &Value, remote: &Remote) -> Result<(), Failure> {
     if remote.json {
         return output::json(admission);
     }
-    let workers = admission["workers"].as_array().map(Vec::as_slice).unwrap_or_default();
-    output::line(&headline(admission["closed"] == true, workers.len()))?;
-    workers.iter().try_for_each(|worker| output::line(&output::cell(worker)))
+    let AdmissionBody { closed, workers } = Typed::of(admission.clone())?.body;
+    output::line(&headline(closed, workers.len()))?;
+    workers.iter().try_for_each(|worker| output::line(&printable(worker)))
 }
 
 fn headline(is_closed: bool, admitted: usize) -> String {

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use ciro_base::{operator_files, text_input};
+use ciro_bodies::job::JobList;
 use ciro_domain::access::Invitation;
 use serde_json::{Value, json};
 
@@ -115,8 +116,8 @@ async fn add_budget(args: &Args, body: &mut Value, client: &Client) -> Result<()
 
 async fn has_had_jobs(name: &str, client: &Client) -> Result<bool, Failure> {
     let call = fresh("/jobs").query("client", name).query("state", "all").query("limit", 1);
-    match client.call(&call).await {
-        Ok(answer) => Ok(answer.body["jobs"].as_array().is_some_and(|jobs| !jobs.is_empty())),
+    match client.read::<JobList>(&call).await {
+        Ok(answer) => Ok(!answer.jobs.is_empty()),
         // The invitation itself gets the better answer to a wrong name or token.
         Err(failure) if failure.kind == Kind::Refused => Ok(false),
         Err(failure) => Err(failure),

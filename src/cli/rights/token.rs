@@ -1,12 +1,14 @@
 //! `token …`: create, list, rotate, renew and revoke tokens.
 
 use ciro_base::text_input::parse_duration;
+use ciro_bodies::access::TokenBody;
 use ciro_domain::money::currency::Amount;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::Remote;
 use crate::cluster::members::{rows, seconds};
 use crate::connection::client::{Call, Client, fresh, segment};
+use crate::connection::typed::Typed;
 use crate::error::{Failure, Kind, printable};
 use crate::money::currency;
 use crate::terminal::output;
@@ -142,7 +144,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Renew { id, expires } => {
             let call = Call::post(format!("{}/renew", path(&id))).body(json!({ "ttl_secs": expires })).idempotent();
             let token = client.call(&call).await?.body;
-            if remote.json { output::json(&token) } else { output::line(&described(&token)) }
+            if remote.json { output::json(&token) } else { output::line(&described(&Typed::of(token)?.body)) }
         }
         Command::Revoke { id, force } => {
             let call = Call::delete(path(&id));
@@ -164,7 +166,10 @@ async fn issue(client: &Client, call: &Call, remote: &Remote) -> Result<(), Fail
         return output::json(&answer);
     }
     output::line(answer["secret"].as_str().unwrap_or_default())?;
-    say(&described(&answer["token"]));
+    // The secret is printed, so nothing may fail any more.
+    if let Ok(token) = ciro_bodies::read(&answer["token"]) {
+        say(&described(&token));
+    }
     say("The token is not shown again. Keep it in a file that only its user can read, and name that file with \
          --token-file or CIRO_TOKEN_FILE.");
     if let Some(url) = answer["urls"][0].as_str() {
@@ -174,18 +179,20 @@ async fn issue(client: &Client, call: &Call, remote: &Remote) -> Result<(), Fail
     Ok(())
 }
 
-fn described(token: &Value) -> String {
-    let field = |key: &str| output::cell(&token[key]);
-    let end = if token["expires_at"].is_null() { "never".to_owned() } else { field("expires_at") };
-    format!("Token {} for {}. Rights: {}. Expires: {end}.", field("id"), field("name"), field("rights"))
+fn described(TokenBody { id, name, rights, expires_at, .. }: &TokenBody) -> String {
+    let end = expires_at.as_deref().unwrap_or("never");
+    printable(&format!("Token {id} for {name}. Rights: {}. Expires: {end}.", rights.join(", ")))
+}
+
+pub(crate) async fn tokens(client: &Client) -> Result<Vec<Typed<TokenBody>>, Failure> {
+    Typed::all(client.call(&fresh("/tokens")).await?.body["tokens"].as_array().cloned().unwrap_or_default())
 }
 
 async fn show(client: &Client, id: &str, remote: &Remote) -> Result<(), Failure> {
-    let answer = client.call(&fresh("/tokens")).await?.body;
-    let found = answer["tokens"].as_array().into_iter().flatten().find(|token| token["id"] == id);
+    let found = tokens(client).await?.into_iter().find(|token| token.id == id);
     let unknown = || Failure::new(Kind::Refused, format!("there is no token {id:?}"));
     let token = found.ok_or_else(|| unknown().hint("`token list` shows the ids"))?;
-    if remote.json { output::json(token) } else { output::thing(token) }
+    if remote.json { output::json(&token.raw) } else { output::thing(&token.raw) }
 }
 
 #[cfg(test)]
@@ -209,6 +216,9 @@ mod tests {
     #[test]
     fn a_new_token_is_described_without_its_secret() {
         let token = json!({"id": "7Hx", "name": "ci", "rights": ["submit", "read"], "expires_at": null});
-        assert_eq!(described(&token), "Token 7Hx for ci. Rights: submit, read. Expires: never.");
+        assert_eq!(
+            described(&Typed::of(token).unwrap().body),
+            "Token 7Hx for ci. Rights: submit, read. Expires: never."
+        );
     }
 }

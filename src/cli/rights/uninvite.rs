@@ -2,13 +2,16 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
-use serde_json::Value;
+use ciro_bodies::access::{AdmissionBody, AuditBody, TicketBody, TicketList, TokenBody};
 
+use super::token::tokens;
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh, segment};
 use crate::connection::pages::pages;
+use crate::connection::typed::Typed;
+use crate::error::printable;
 use crate::error::{Failure, Kind};
-use crate::terminal::output::{self, cell, say};
+use crate::terminal::output::{self, say};
 
 const COLUMNS: &[(&str, &str)] = &[("revoked token", "id"), ("name", "name"), ("rights", "rights")];
 
@@ -38,10 +41,10 @@ pub struct Args {
 pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     let (client, name) = (remote.client()?, args.name.as_str());
     // The caller's own token may be among those that end.
-    let is_open = client.call(&Call::get("/admission")).await?.body["closed"] == false;
-    let (own, others): (Vec<_>, Vec<_>) = unrevoked(&client).await?.into_iter().partition(|it| it["client"] == name);
+    let is_open = !client.read::<AdmissionBody>(&Call::get("/admission")).await?.closed;
+    let (own, others): (Vec<_>, Vec<_>) = unrevoked(&client).await?.into_iter().partition(|it| it.client == name);
     let grants = grants_of(&client, name).await?;
-    let lines = client.call(&fresh("/invitations")).await?.body["invitations"].as_array().cloned().unwrap_or_default();
+    let lines = client.read::<TicketList>(&fresh("/invitations")).await?.body.invitations;
     let takes_admins = confirm_admins(&own, args.yes)?;
     let call = Call::delete(format!("/invitations/{}", segment(name)));
     client.call(&call.query_if("admins", takes_admins.then_some(true))).await?;
@@ -49,7 +52,7 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     if remote.json {
         output::json(&serde_json::json!({ "revoked_tokens": own }))?;
     } else if !own.is_empty() {
-        output::list(&own, COLUMNS)?;
+        output::list_of(&own, COLUMNS)?;
     }
     say(&format!(
         "The lines and tokens of {name} are revoked, and the workers are dismissed. Jobs that {name} has submitted \
@@ -57,13 +60,12 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     ));
     say_workers(&lines, name);
     for grant in &grants {
-        let (action, target) = (cell(&grant["action"]), cell(&grant["target"]));
+        let (action, target) = (&grant.action, printable(&grant.target));
         say(&format!("warning: {name} has run {action} for {target} as an administrator. Check whether it must end"));
     }
-    let is_alike =
-        |other: &Value| other.as_str().is_some_and(|it| it.trim().to_lowercase() == name.trim().to_lowercase());
-    for token in others.iter().filter(|token| is_alike(&token["name"]) || is_alike(&token["client"])) {
-        let (id, of) = (cell(&token["id"]), token["client"].to_string());
+    let is_alike = |other: &str| other.trim().to_lowercase() == name.trim().to_lowercase();
+    for token in others.iter().filter(|token| is_alike(&token.name) || is_alike(&token.client)) {
+        let (id, of) = (printable(&token.id), serde_json::json!(token.client));
         say(&format!(
             "warning: the token {id} has this or a like name, but belongs to the client {of}. If that is the same \
              person, run `token revoke {id}`"
@@ -78,45 +80,41 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
 }
 
 /// A machine may have joined again with another person's line. The removed person may still have its key.
-fn say_workers(lines: &[Value], name: &str) {
-    let used = || lines.iter().filter(|line| line["role"] == "worker" && line["state"] == "used");
-    for line in used().filter(|line| line["name"] == name) {
-        let id = cell(&line["used_by"]);
+fn say_workers(lines: &[TicketBody], name: &str) {
+    let used = || lines.iter().filter(|line| line.role == "worker" && line.state == "used");
+    for line in used().filter(|line| line.name == name) {
+        let id = output::or_dash(line.used_by.as_deref());
         say(&format!("The worker {id} is dismissed, and not trusted."));
-        for other in used().filter(|other| other["used_by"] == line["used_by"] && other["name"] != name) {
-            let other = cell(&other["name"]);
+        for other in used().filter(|other| other.used_by == line.used_by && other.name != name) {
+            let other = printable(&other.name);
             say(&format!("warning: it has also used a line of {other}. To keep it, run `worker admit {id}`"));
         }
     }
 }
 
 /// The entries of the audit in which one of the client's tokens, also a revoked one, has given access.
-async fn grants_of(client: &Client, name: &str) -> Result<Vec<Value>, Failure> {
-    let own = Vec::from_iter(tokens(client).await?.into_iter().filter(|it| it["client"] == name && is_admin(it)));
+async fn grants_of(client: &Client, name: &str) -> Result<Vec<Typed<AuditBody>>, Failure> {
+    let own = Vec::from_iter(tokens(client).await?.into_iter().filter(|it| it.client == name && is_admin(it)));
     if own.is_empty() {
         return Ok(vec![]);
     }
-    let is_grant = |entry: &Value| GRANTS.iter().any(|it| entry["action"] == *it) && entry["outcome"] == "done";
-    let mut entries = pages(client, &fresh("/audit"), "entries", usize::MAX).await?.items;
-    entries.retain(|entry| is_grant(entry) && own.iter().any(|token| token["id"] == entry["caller"]));
+    let is_grant = |entry: &AuditBody| GRANTS.contains(&entry.action.as_str()) && entry.outcome == "done";
+    let mut entries = Typed::<AuditBody>::all(pages(client, &fresh("/audit"), "entries", usize::MAX).await?.items)?;
+    entries.retain(|entry| is_grant(entry) && own.iter().any(|token| token.id == entry.caller));
     Ok(entries)
 }
 
-async fn tokens(client: &Client) -> Result<Vec<Value>, Failure> {
-    Ok(client.call(&fresh("/tokens")).await?.body["tokens"].as_array().cloned().unwrap_or_default())
+async fn unrevoked(client: &Client) -> Result<Vec<Typed<TokenBody>>, Failure> {
+    Ok(tokens(client).await?.into_iter().filter(|token| token.state != "revoked").collect())
 }
 
-async fn unrevoked(client: &Client) -> Result<Vec<Value>, Failure> {
-    Ok(tokens(client).await?.into_iter().filter(|token| token["state"] != "revoked").collect())
-}
-
-fn is_admin(token: &Value) -> bool {
-    token["rights"].as_array().is_some_and(|rights| rights.contains(&"admin".into()))
+fn is_admin(token: &TokenBody) -> bool {
+    token.rights.iter().any(|right| right == "admin")
 }
 
 /// Returns whether the tokens include an administrator's.
-fn confirm_admins(tokens: &[Value], is_confirmed: bool) -> Result<bool, Failure> {
-    let admins = Vec::from_iter(tokens.iter().filter(|token| is_admin(token)).map(|token| cell(&token["id"])));
+fn confirm_admins(tokens: &[Typed<TokenBody>], is_confirmed: bool) -> Result<bool, Failure> {
+    let admins = Vec::from_iter(tokens.iter().filter(|token| is_admin(token)).map(|token| printable(&token.id)));
     if admins.is_empty() || is_confirmed {
         return Ok(!admins.is_empty());
     }
@@ -138,7 +136,7 @@ async fn check_revoked(client: &Client, name: &str) -> Result<(), Failure> {
         Err(failure) if failure.has_code("token_revoked") => return Ok(()),
         tokens => tokens?,
     };
-    let left = Vec::from_iter(tokens.iter().filter(|token| token["client"] == name).map(|token| cell(&token["id"])));
+    let left = Vec::from_iter(tokens.iter().filter(|token| token.client == name).map(|token| printable(&token.id)));
     if left.is_empty() {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use std::time::SystemTime;
 use ciro_domain::Digest;
 
 use super::files::Source;
-use crate::connection::client::{Client, fresh, job_path};
+use crate::connection::client::{Client, fresh};
 use crate::error::{Failure, Kind};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,10 +119,10 @@ async fn job_with(key: &str, client: &Client) -> Result<Option<String>, Failure>
 
 /// The input with this job's parent, or else with its name. Of several files with that name, the oldest counts.
 async fn position_of(id: &str, sources: &[Source], client: &Client) -> Result<Option<usize>, Failure> {
-    let job = client.call(&fresh(&job_path(id))).await?.body;
+    let job = client.job(id).await?;
     let is_its_input = |(_, source): &(usize, &Source)| match source {
-        Source::OutputOf { id, .. } => job["input_of"] == **id,
-        _ => job["name"].as_str().is_some_and(|name| Path::new(&source.name()).ends_with(name)),
+        Source::OutputOf { id, .. } => job.input_of.as_ref() == Some(id),
+        _ => job.name.as_deref().is_some_and(|name| Path::new(&source.name()).ends_with(name)),
     };
     let found = sources.iter().enumerate().filter(is_its_input).min_by_key(|(_, source)| changed_at(source));
     Ok(found.map(|(position, _)| position))

@@ -10,9 +10,9 @@ use crate::error::Failure;
 pub(super) async fn check(spec: &Map<String, Value>, client: &Client) -> Result<(), Failure> {
     let is_preemptible = spec.get("preemptible").is_some_and(|it| *it == true);
     let Some(resources) = spec.get("resources").filter(|_| !is_preemptible) else { return Ok(()) };
-    let Some(shares) = share::fetch(client).await else { return Ok(()) };
-    for (key, unit) in [("gpus", "GPU"), ("cpus", "CPU")] {
-        if let (Some(needed), Some(most)) = (resources[key].as_f64(), shares["own"]["limit"][key].as_f64())
+    let Some(own) = share::fetch(client).await.and_then(|shares| shares.own) else { return Ok(()) };
+    for (key, unit, most) in [("gpus", "GPU", own.limit.gpus), ("cpus", "CPU", own.limit.cpus)] {
+        if let Some((needed, most)) = resources[key].as_f64().zip(most.map(f64::from))
             && needed > most
         {
             let [needed, most] = [needed, most].map(|count| counted(count, unit));

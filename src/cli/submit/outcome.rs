@@ -2,36 +2,36 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use ciro_bodies::job::JobBody;
+use ciro_domain::JobState;
 use ciro_domain::basics::plural::{counted, counted_as};
 use serde_json::{Value, json};
 
 use super::submission_log::SubmissionLog;
 use crate::Remote;
-use crate::connection::client::{Client, fresh, job_path};
+use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::error::{Failure, Kind};
 use crate::jobs::large_outputs::warn_of_unstored;
-use crate::jobs::wait;
+use crate::jobs::{download, job_list, wait};
 use crate::money::bill;
 use crate::terminal::output;
 
 /// Maximum size of an output that is shown with its job, in bytes.
 const SHOWN_MAX: usize = 4 << 10;
 
-/// The fields of an ended job that are shown with its output, unless they are null. `job get` shows all.
-const SUMMARY: [&str; 7] = ["id", "type", "state", "worker_id", "price", "attempt", "error"];
-
 /// The result of one submission.
 pub(crate) struct Outcome {
     name: String,
     key: String,
     /// The latest known state of the job, if it was accepted.
-    pub job: Option<Value>,
+    pub job: Option<Job>,
     /// Why the job was not accepted, or why the wait for its end failed.
     failure: Option<Failure>,
 }
 
 impl Outcome {
-    pub fn of(name: String, key: String, submitted: Result<Value, Failure>) -> Self {
+    pub fn of(name: String, key: String, submitted: Result<Job, Failure>) -> Self {
         match submitted {
             Ok(job) => Self { name, key, job: Some(job), failure: None },
             Err(failure) if failure.doubtful => {
@@ -50,12 +50,12 @@ impl Outcome {
     }
 
     /// The job, if it was accepted.
-    pub fn into_job(self) -> Result<Value, Failure> {
-        self.failure.map_or(Ok(self.job.unwrap_or_default()), Err)
+    pub fn into_job(self) -> Result<Job, Failure> {
+        self.failure.map_or(self.job.ok_or_else(|| Failure::new(Kind::Failed, "no job was accepted")), Err)
     }
 
     /// Stores the result of waiting for an accepted job.
-    pub fn waited(&mut self, ended: Result<Value, Failure>) {
+    pub fn waited(&mut self, ended: Result<Job, Failure>) {
         match ended {
             Ok(job) => self.job = Some(job),
             Err(failure) => self.failure = Some(failure),
@@ -72,10 +72,12 @@ impl Outcome {
         }
     }
 
-    fn row(&self) -> Value {
-        let mut job = self.job.clone().unwrap_or_else(|| json!({}));
+    fn row(&self, is_json: bool) -> Value {
+        let shown = |job: &Job| if is_json { job.raw.clone() } else { job_list::row(job) };
+        let mut job = self.job.as_ref().map_or_else(|| json!({}), shown);
         let Some(failure) = &self.failure else {
-            return json!({ "input_name": self.name, "error": output::at(&job, "error.detail"), "job": job });
+            let error = self.job.iter().flat_map(|job| &job.error).map(|error| &error.detail).next();
+            return json!({ "input_name": self.name, "error": error, "job": job });
         };
         job["state"] = json!(self.state(failure));
         let key = (self.job.is_none() && failure.doubtful).then_some(&self.key);
@@ -86,7 +88,7 @@ impl Outcome {
 /// A repeated submission gets the jobs of the first one, however they have ended.
 pub(crate) fn warn_of_ended(outcomes: &[Outcome]) {
     let jobs = outcomes.iter().filter_map(|outcome| outcome.job.as_ref());
-    let ended = jobs.filter(|job| job["state"] == "failed" || job["state"] == "cancelled").count();
+    let ended = jobs.filter(|job| job.state.is_failed_or_cancelled()).count();
     if ended > 0 {
         output::say(&format!(
             "warning: {} already failed or cancelled, and will not run again. For a batch, `job submit --update --tag \
@@ -106,12 +108,12 @@ pub(crate) async fn show_one(
     let Some(Outcome { job, failure, .. }) = outcomes.into_iter().next() else { return Ok(()) };
     if let Some(job) = &job {
         match remote.json {
-            true => output::json(job)?,
+            true => output::json(&job.raw)?,
             false if waited && failure.is_none() => {
                 output::thing(&summary(job))?;
                 show_output(client, job).await?;
             }
-            false => output::line(&output::cell(&job["id"]))?,
+            false => output::line(&job.id())?,
         }
     }
     match (failure, job) {
@@ -124,18 +126,23 @@ pub(crate) async fn show_one(
     }
 }
 
-fn summary(job: &Value) -> Value {
-    let owed = (job["owed"] != job["price"] && bill::billed(job).is_some()).then_some("owed");
-    let known = SUMMARY.into_iter().chain(owed).filter(|name| !job[*name].is_null());
-    known.map(|name| (name, job[name].clone())).collect()
+/// The fields of an ended job that are shown with its output, unless they are null. `job get` shows all.
+fn summary(job: &JobBody) -> Value {
+    let owed = job.owed.as_ref().filter(|_| job.owed != job.price && bill::billed(job).is_some());
+    let mut shown = json!({
+        "id": job.id, "type": job.r#type, "state": job.state, "worker_id": job.worker_id, "price": job.price,
+        "attempt": job.attempt, "error": job.error, "owed": owed,
+    });
+    shown.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, field| !field.is_null()));
+    shown
 }
 
 /// Shows the output of a completed job if it is a short text, otherwise how to get it.
-async fn show_output(client: &Client, job: &Value) -> Result<(), Failure> {
-    let Some(id) = job["id"].as_str().filter(|_| job["state"] == "completed") else { return Ok(()) };
+async fn show_output(client: &Client, job: &Job) -> Result<(), Failure> {
+    let Some(id) = Some(&job.id).filter(|_| job.state == JobState::Completed) else { return Ok(()) };
     // The job is complete, so an error while showing its result does not count.
-    let Ok(result) = client.call(&fresh(&format!("{}/result", job_path(id)))).await else { return Ok(()) };
-    let bytes = result.body["output"].as_str().and_then(|text| BASE64.decode(text).ok());
+    let Ok(result) = download::read_result(client, id).await else { return Ok(()) };
+    let bytes = result.output.as_ref().and_then(|text| BASE64.decode(text).ok());
     match bytes.as_deref().map(shown) {
         Some(Some(text)) => output::line(&format!("\noutput:\n{}", text.trim_end_matches('\n'))),
         _ => output::line(&format!("\noutput: `ciro-coordinator job result {id}` prints it")),
@@ -155,17 +162,16 @@ pub(crate) async fn show_many(
     client: &Client,
     remote: &Remote,
 ) -> Result<(), Failure> {
-    let mut rows: Vec<Value> = outcomes.iter().map(Outcome::row).collect();
+    let rows: Vec<Value> = outcomes.iter().map(|outcome| outcome.row(remote.json)).collect();
     if remote.json {
         output::json(&json!({ "jobs": rows }))?;
     } else {
-        rows.iter_mut().for_each(|row| bill::show_owed_as_price(&mut row["job"]));
         output::list(&rows, &columns(waited, &rows))?;
     }
     if let Some(failure) = failure_of(outcomes, log) {
         return Err(failure);
     }
-    let jobs: Vec<Value> = outcomes.iter().filter_map(|outcome| outcome.job.clone()).collect();
+    let jobs: Vec<Job> = outcomes.iter().filter_map(|outcome| outcome.job.clone()).collect();
     if !waited {
         return Ok(());
     }
@@ -210,22 +216,22 @@ mod tests {
     use super::*;
 
     fn outcome(submitted: Result<Value, Failure>) -> Outcome {
-        Outcome::of("a".to_owned(), "k-1".to_owned(), submitted)
+        Outcome::of("a".to_owned(), "k-1".to_owned(), submitted.and_then(Job::of))
     }
 
     #[test]
     fn the_state_refused_is_shown_only_for_refused_jobs() {
-        let state = |outcome: &Outcome| outcome.row()["job"]["state"].clone();
+        let state = |outcome: &Outcome| outcome.row(true)["job"]["state"].clone();
         assert_eq!(state(&outcome(Err(Failure::new(Kind::Refused, "no")))), "refused");
         assert_eq!(state(&outcome(Err(Failure::new(Kind::Unreachable, "nobody")))), "not accepted");
         let doubtful = outcome(Err(Failure::new(Kind::Unreachable, "no answer").doubtful()));
-        assert_eq!((state(&doubtful), &doubtful.row()["idempotency_key"]), (json!("unknown"), &json!("k-1")));
+        assert_eq!((state(&doubtful), &doubtful.row(true)["idempotency_key"]), (json!("unknown"), &json!("k-1")));
         assert!(doubtful.failure.unwrap().hint.unwrap().ends_with("--idempotency-key k-1 to avoid a second job"));
         for (kind, word) in [(Kind::Unreachable, "unknown"), (Kind::Refused, "unknown"), (Kind::Timeout, "unfinished")]
         {
             let mut accepted = outcome(Ok(json!({ "id": "j", "state": "pending" })));
             accepted.waited(Err(Failure::new(kind, "x")));
-            assert_eq!(accepted.row()["job"], json!({ "id": "j", "state": word }), "the id is still shown");
+            assert_eq!(accepted.row(true)["job"], json!({ "id": "j", "state": word }), "the id is still shown");
         }
     }
 
@@ -241,11 +247,14 @@ mod tests {
     #[test]
     fn the_summary_of_a_job_has_its_state_and_error_only() {
         let job = json!({
-            "id": "j", "state": "failed", "worker_id": null, "priority": 5, "requirements": {"min_ram_gb": 2},
+            "id": "j", "type": "t", "attempt": 1, "state": "failed", "worker_id": null, "priority": 5, "requirements": {"min_ram_gb": 2},
             "error": {"code": "exit", "detail": "exit code 3"},
         });
         let error = json!({"code": "exit", "detail": "exit code 3"});
-        assert_eq!(summary(&job), json!({"id": "j", "state": "failed", "error": error}));
+        assert_eq!(
+            summary(&Job::of(job).unwrap()),
+            json!({"id": "j", "type": "t", "state": "failed", "attempt": 1, "error": error})
+        );
     }
 
     #[test]

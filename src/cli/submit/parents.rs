@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::files::Source;
 use crate::connection::client::Client;
 use crate::connection::names;
+use crate::connection::typed::Job;
 use crate::error::{Failure, printable};
 use crate::jobs::batch::{Batch, name_of, warn_if_stale};
 use crate::jobs::job_list::Fields;
@@ -179,7 +180,7 @@ fn note_stages(spec: &mut Map<String, Value>, new: Vec<Value>) {
 
 /// The members in the order of their names, since those of a directory are submitted in parallel.
 fn by_name(tag: &str, batch: &Batch) -> Vec<Parent> {
-    let key = |job: &Value| (name_of(job).map(str::to_owned), job["submitted_index"].as_u64(), cell(&job["id"]));
+    let key = |job: &Job| (name_of(job).map(str::to_owned), job.submitted_index, job.id());
     let mut found: Vec<_> = batch.members.iter().map(key).collect();
     found.sort();
     if let Some(name) = found.windows(2).find_map(|pair| pair[0].0.as_ref().filter(|_| pair[0].0 == pair[1].0)) {

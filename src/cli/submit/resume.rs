@@ -5,17 +5,21 @@
 use std::time::Duration;
 
 use ciro_base::clock;
+use ciro_domain::Digest;
+use ciro_domain::JobState;
 use ciro_submission::json_format;
 use serde_json::{Map, Value, json};
 
 use super::INPUT_FIELDS;
 use crate::connection::client::{Client, fresh, job_path};
+use crate::connection::typed::Job;
 use crate::error::Failure;
-use crate::jobs::{saved, wait};
+use crate::jobs::saved;
 use crate::terminal::output::say;
 
 /// The fields that a node before 0.4.0 shows in a job as a submission has them. New options do not belong here.
-const SHOWN_AS_SUBMITTED: [&str; 16] = [
+const SHOWN_AS_SUBMITTED: [&str; 17] = [
+    "files",
     "type",
     "name",
     "priority",
@@ -75,28 +79,30 @@ impl Args {
 
 /// The worker of a cancelled job saves before and after it stops the program.
 async fn await_last_checkpoint(client: &Client, id: &str) -> Result<(), Failure> {
-    let job = client.call(&fresh(&job_path(id))).await?.body;
-    let saves = job["save_every_secs"].is_u64() && job["attempt"] != 0;
-    if saves && !wait::is_final(&job) {
+    let job = client.job(id).await?;
+    let saves = job.save_every_secs.is_some() && job.attempt != 0;
+    if saves && !job.state.is_final() {
         say(&format!("warning: job {id} has not ended, so it goes on beside the new one, and both are paid"));
     }
-    let end = job["finished_at"].as_str().and_then(json_format::parse_time);
-    let Some(end) = end.filter(|_| saves && job["state"] == "cancelled") else { return Ok(()) };
-    let usual = Duration::from_secs(job["save_grace_secs"].as_u64().unwrap_or(0)) + LAST_SAVE;
+    let end = job.finished_at.as_deref().and_then(json_format::parse_time);
+    let Some(end) = end.filter(|_| saves && job.state == JobState::Cancelled) else { return Ok(()) };
+    let usual = Duration::from_secs(job.save_grace_secs.unwrap_or(0).into()) + LAST_SAVE;
     let left = usual.saturating_sub(Duration::from_millis(clock::now().since(end)));
     if !left.is_zero() {
         say(&format!("waiting {} s for the last checkpoint of the cancelled job", left.as_secs() + 1));
         tokio::time::sleep(left).await;
     }
-    let saved = client.call(&fresh(&job_path(id))).await?.body["saved"]["saved_at"].take();
-    if let Some(at) = saved.as_str().filter(|at| json_format::parse_time(at).is_some_and(|at| at < end)) {
+    let saved = client.job(id).await?.body.saved;
+    if let Some(at) =
+        saved.map(|saved| saved.saved_at).filter(|at| json_format::parse_time(at).is_some_and(|at| at < end))
+    {
         say(&format!("warning: the checkpoint is from {at}, before the cancel. A later one may still be on its way"));
     }
     Ok(())
 }
 
 pub struct Earlier {
-    job: Value,
+    job: Job,
     submission: Map<String, Value>,
 }
 
@@ -108,7 +114,7 @@ impl Earlier {
         spec.retain(|field, _| !INPUT_FIELDS.contains(&field.as_str()));
         spec.remove("deadline");
         // The parents of a job that has run have ended, and the cluster may have forgotten them since.
-        if self.job["attempt"] != 0 {
+        if self.job.attempt != 0 {
             spec.remove("after");
         }
         if has_new_policy {
@@ -120,16 +126,16 @@ impl Earlier {
     /// Adds the checkpoint. It goes only to the workers that the earlier job allowed, unless `spec` names others.
     pub fn add_checkpoint(&self, spec: &mut Map<String, Value>) -> Result<(), Failure> {
         let job = &self.job;
-        spec.insert("resume_from".to_owned(), json!({"sha256": job["saved"]["sha256"], "size": job["saved"]["size"]}));
-        spec.entry("save_every_secs").or_insert_with(|| job["save_every_secs"].clone());
+        spec.insert("resume_from".to_owned(), json!(checkpoint_of(job)));
+        spec.entry("save_every_secs").or_insert(job.save_every_secs.into());
         let has_choice = spec.get("requirements").is_some_and(|it| it["workers"].is_object());
-        let workers = job["requirements"].get("workers").filter(|_| !has_choice).map(without_defaults);
+        let workers = job.requirements.workers.as_ref().filter(|_| !has_choice).map(|it| without_defaults(&json!(it)));
         super::merge(spec, "requirements", [("workers", workers)])
     }
 
     /// Completes [`Self::options`] after the flags, or says what the cluster has not kept.
     pub fn add_input(&self, spec: &mut Map<String, Value>, has_input: bool) -> Result<(), Failure> {
-        if self.job["secret_names"].is_array() && !spec.contains_key("secrets") {
+        if self.job.secret_names.is_some() && !spec.contains_key("secrets") {
             return Err(lacks("secrets, which are not kept", "give them again with --secret"));
         }
         if !has_input {
@@ -141,20 +147,20 @@ impl Earlier {
 
     fn input(&self) -> Result<(&str, Value), Failure> {
         let named = INPUT_FIELDS.into_iter().find_map(|field| Some((field, self.submission.get(field)?.clone())));
-        let shown = &self.job["input"];
+        let shown = &self.job.input;
         match named {
             Some(input) => Ok(input),
-            None if shown["uri"].is_string() => {
+            None if shown.uri.is_some() => {
                 Err(lacks("an input whose URL only its client sees", "give it again with --input-uri"))
             }
-            None if shown["size"] == 0 => Ok(("payload", json!(""))),
+            None if shown.sha256 == Digest::of(b"").to_string() => Ok(("payload", json!(""))),
             None => Err(lacks("a payload, which is not kept", "name its file again, or repeat --payload")),
         }
     }
 }
 
-async fn submission_of(client: &Client, id: &str, job: &Value) -> Result<Map<String, Value>, Failure> {
-    if job["kept_by"] == "history" {
+async fn submission_of(client: &Client, id: &str, job: &Job) -> Result<Map<String, Value>, Failure> {
+    if job.kept_by == "history" {
         return Err(lacks("left the nodes, and the history does not keep all its options", REPEAT_COMMAND));
     }
     match client.call(&fresh(&format!("{}/submission", job_path(id)))).await {
@@ -163,21 +169,25 @@ async fn submission_of(client: &Client, id: &str, job: &Value) -> Result<Map<Str
     }
 }
 
-fn submission_on_older_node(job: &Value) -> Result<Map<String, Value>, Failure> {
-    if job["files"].as_array().into_iter().flatten().any(|file| file["output_of"].is_string()) {
+fn submission_on_older_node(job: &Job) -> Result<Map<String, Value>, Failure> {
+    if job.files.iter().flatten().any(|file| file.output_of.is_some()) {
         return Err(lacks("outputs of other jobs among its files", REPEAT_COMMAND));
     }
     let mut spec: Map<_, _> =
-        SHOWN_AS_SUBMITTED.iter().map(|field| ((*field).to_owned(), job[field].clone())).collect();
-    spec.extend(job["container"].as_object().cloned().unwrap_or_default());
-    spec.insert("settlement".to_owned(), job["settlement"]["policy"].clone());
-    spec.insert("requirements".to_owned(), without_defaults(&job["requirements"]));
-    spec.insert("files".to_owned(), job["files"].clone());
-    if job["input"]["uri"].is_string() && job["input_of"].is_null() {
-        spec.insert("input".to_owned(), job["input"].clone());
+        SHOWN_AS_SUBMITTED.iter().map(|field| ((*field).to_owned(), job.raw[field].clone())).collect();
+    spec.extend(job.raw["container"].as_object().cloned().unwrap_or_default());
+    spec.insert("settlement".to_owned(), json!(job.settlement.policy));
+    spec.insert("requirements".to_owned(), without_defaults(&job.raw["requirements"]));
+    if job.input.uri.is_some() && job.input_of.is_none() {
+        spec.insert("input".to_owned(), json!(job.input));
     }
     spec.retain(|_, value| !value.is_null());
     Ok(spec)
+}
+
+/// A job's checkpoint as the `resume_from` of a submission.
+pub(super) fn checkpoint_of(job: &Job) -> Option<Value> {
+    job.saved.as_ref().map(|saved| json!({"sha256": saved.sha256, "size": saved.size}))
 }
 
 fn lacks(what: &str, hint: &str) -> Failure {
@@ -196,7 +206,7 @@ mod tests {
     use super::*;
 
     fn resumed(job: Value, submission: Map<String, Value>) -> Result<Value, Failure> {
-        let earlier = Earlier { job, submission };
+        let earlier = Earlier { job: Job::of(job)?, submission };
         let mut spec = earlier.options(false);
         earlier.add_input(&mut spec, false)?;
         Ok(spec.into())
@@ -213,16 +223,20 @@ mod tests {
             "type": "train", "weights": {"time": 3}, "input_of": "parent", "image": "python",
             "requirements": {"min_ram_gb": 2}, "settlement": "none",
         });
-        assert_eq!(resumed(job.clone(), submission_on_older_node(&job).unwrap()).unwrap(), expected);
+        assert_eq!(
+            resumed(job.clone(), submission_on_older_node(&Job::of(job.clone()).unwrap()).unwrap()).unwrap(),
+            expected
+        );
         job["files"] = json!([{"name": "part", "output_of": "parent"}]);
-        assert_eq!(submission_on_older_node(&job).unwrap_err().code(), 2);
+        assert_eq!(submission_on_older_node(&Job::of(job).unwrap()).unwrap_err().code(), 2);
     }
 
     #[test]
     fn a_job_that_has_run_passes_on_neither_its_parents_nor_an_input_that_is_not_shown() {
         let submission = Map::from_iter([("after".to_owned(), json!(["parent"]))]);
         let with_input = |input| resumed(json!({"attempt": 1, "input": input}), submission.clone());
-        assert_eq!(with_input(json!({"size": 0})).unwrap(), json!({"payload": ""}));
+        assert_eq!(with_input(json!({"sha256": Digest::of(b"")})).unwrap(), json!({"payload": ""}));
+        assert_eq!(with_input(Value::Null).unwrap_err().code(), 2, "an input that is not known is not empty");
         assert_eq!(with_input(json!({"size": 5})).unwrap_err().code(), 2);
         assert_eq!(with_input(json!({"size": 0, "uri": "https://example.org/?hidden"})).unwrap_err().code(), 2);
     }

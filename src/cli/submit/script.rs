@@ -7,6 +7,7 @@ use super::files::Source;
 use super::sender::{Item, Sender};
 use super::{JobArgs, append};
 use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::error::Failure;
 use crate::uploads::upload::Content;
 
@@ -62,7 +63,7 @@ pub async fn prepare_script(
 
 impl Prepared {
     /// Returns the job.
-    pub async fn send(self, client: &Client) -> Result<Value, Failure> {
+    pub async fn send(self, client: &Client) -> Result<Job, Failure> {
         let source = Source::Given { name: "script".to_owned(), bytes: self.text.into_bytes() };
         let item = Item { turn: 0, source: Some(source), key: clock::uuid().to_string(), label: None };
         Sender::new(client, &self.spec, None, &self.attachments, false).send(&item).await

@@ -5,12 +5,14 @@ use std::cell::Cell;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use ciro_base::wire::wasm::Module;
+use ciro_bodies::batches::Compared;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
 use super::files::Source;
 use super::wasm;
 use crate::connection::client::{Call, Client, fresh, job_path};
+use crate::connection::typed::Job;
 use crate::error::Failure;
 use crate::jobs::awaited_end::AwaitedEnd;
 use crate::uploads::upload::Content;
@@ -60,7 +62,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Returns the job. An input is read only now, so only those of active submissions are in memory.
-    pub async fn send(&self, item: &Item) -> Result<Value, Failure> {
+    pub async fn send(&self, item: &Item) -> Result<Job, Failure> {
         let Some(source) = &item.source else { return self.post(item, self.spec.clone().into(), None).await };
         if let (Source::OutputOf { id, .. }, None) = (source, self.module) {
             let mut body = self.spec.clone();
@@ -94,7 +96,7 @@ impl<'a> Sender<'a> {
     }
 
     /// Like [`Self::send`]. A deadline that was given as a duration is later in a repetition, and that is no conflict.
-    pub async fn send_with_any_deadline(&self, item: &Item) -> Result<Value, Failure> {
+    pub async fn send_with_any_deadline(&self, item: &Item) -> Result<Job, Failure> {
         match self.send(item).await {
             Err(conflict) if conflict.has_code("idempotency_conflict") => {
                 self.equal_job(item).await.ok().flatten().ok_or(conflict)
@@ -104,14 +106,14 @@ impl<'a> Sender<'a> {
     }
 
     /// The job that has the item's key, if it differs only in its deadline.
-    pub async fn equal_job(&self, item: &Item) -> Result<Option<Value>, Failure> {
+    pub async fn equal_job(&self, item: &Item) -> Result<Option<Job>, Failure> {
         let found = self.client.call(&fresh("/jobs/keyed").query("key", &item.key)).await?.body;
         let (Some(id), Some(source)) = (found["ids"][0].as_str(), &item.source) else { return Ok(None) };
         let compare = Call::post(format!("{}/compare", job_path(id))).body(self.with_digest_of(source).await?);
-        if self.client.call(&compare.idempotent()).await?.body["same"] != true {
+        if !self.client.read_whole::<Compared>(&compare.idempotent()).await?.same {
             return Ok(None);
         }
-        Ok(Some(self.client.call(&fresh(&job_path(id))).await?.body))
+        Ok(Some(self.client.job(id).await?))
     }
 
     /// The submission that names its input only by its digest. Nothing is uploaded.
@@ -129,7 +131,7 @@ impl<'a> Sender<'a> {
     }
 
     /// A full store may have removed a file since its upload. Then it is uploaded once more.
-    async fn post(&self, item: &Item, body: Value, input: Option<&Content>) -> Result<Value, Failure> {
+    async fn post(&self, item: &Item, body: Value, input: Option<&Content>) -> Result<Job, Failure> {
         match self.post_labelled(item, body.clone()).await {
             Err(refused) if refused.has_code("unknown_file") => {
                 for content in self.attachments.iter().chain(input) {
@@ -141,12 +143,12 @@ impl<'a> Sender<'a> {
         }
     }
 
-    async fn post_labelled(&self, item: &Item, body: Value) -> Result<Value, Failure> {
+    async fn post_labelled(&self, item: &Item, body: Value) -> Result<Job, Failure> {
         let post = async |body| {
             let call = Call::post("/jobs").body(body).key(&item.key).awaiting(self.awaited);
             Ok(self.client.call_from(item.turn, &call).await?.body)
         };
-        post_labelled(post, body, item.label.clone(), &self.takes_labels).await
+        Job::of(post_labelled(post, body, item.label.clone(), &self.takes_labels).await?)
     }
 }
 

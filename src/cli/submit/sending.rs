@@ -13,6 +13,7 @@ use super::submission_log::{self, SubmissionLog};
 use super::unfinished::Unfinished;
 use super::{AT_ONCE, JobArgs, labels, limit};
 use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::error::{Failure, Kind};
 use crate::jobs::awaited_end::AwaitedEnd;
 use crate::jobs::wait;
@@ -74,7 +75,7 @@ pub(super) async fn submit(
 
 /// Each input has the label for its job. Without any, the submission is complete by itself.
 pub(super) async fn submit_all(
-    send: impl AsyncFn(&Item) -> Result<Value, Failure>,
+    send: impl AsyncFn(&Item) -> Result<Job, Failure>,
     inputs: Vec<(Source, Option<String>)>,
     keys: &Keys,
     log: &SubmissionLog,
@@ -101,7 +102,7 @@ pub(super) async fn submit_all(
 pub(super) async fn wait_each(client: &Client, mut outcomes: Vec<Outcome>, limit: wait::Limit) -> Vec<Outcome> {
     let accepted = |outcome: &Outcome| {
         let job = outcome.job.as_ref()?;
-        Some((job["id"].as_str()?.to_owned(), job["submitted_index"].as_u64()))
+        Some((job.id(), Some(job.submitted_index)))
     };
     let ended = wait::wait_for(client, outcomes.iter().filter_map(accepted).collect(), limit).await;
     let waiting = outcomes.iter_mut().filter(|outcome| accepted(outcome).is_some());

@@ -4,11 +4,10 @@ use std::cell::{Cell, RefCell};
 
 use ciro_base::clock;
 use futures::future::select_all;
-use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::connection::typed::Job;
 use crate::error::{Failure, Kind};
-use crate::terminal::output;
 use crate::terminal::output::say;
 
 /// Maximum number of accepted jobs that are listed after an interruption. A repetition finds all of them.
@@ -48,8 +47,8 @@ impl SubmissionLog {
     }
 
     /// Records an accepted job. If the command waits for a single job, its id is printed at once.
-    pub fn accepted(&self, name: &str, job: &Value) {
-        let id = output::cell(&job["id"]);
+    pub fn accepted(&self, name: &str, job: &Job) {
+        let id = job.id();
         if self.is_single() && self.waits {
             say(&format!("job {id} was accepted"));
         }
@@ -114,7 +113,7 @@ mod tests {
     fn an_interruption_lists_accepted_jobs_and_how_to_continue() {
         let log = SubmissionLog::new(Some("k".to_owned()), 2, true);
         assert!(log.interruption().message.contains("may have been accepted"));
-        log.accepted("a.txt", &json!({ "id": "j-1" }));
+        log.accepted("a.txt", &Job::of(json!({ "id": "j-1" })).unwrap());
         let failure = log.interruption();
         assert_eq!(failure.code(), 130);
         assert!(failure.message.contains("1 of 2") && failure.message.contains("j-1  a.txt"), "{failure}");

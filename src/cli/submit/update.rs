@@ -16,6 +16,7 @@ mod reuse;
 
 use std::collections::BTreeSet;
 
+use ciro_domain::JobState;
 use ciro_domain::basics::plural::{counted, counted_as};
 use serde_json::{Map, Value};
 
@@ -30,17 +31,18 @@ use super::sending::submit_all;
 use super::submission_log::SubmissionLog;
 use crate::Remote;
 use crate::connection::client::Client;
+use crate::connection::typed::Job;
 use crate::error::{Failure, printable};
 use crate::jobs::batch::{first_names, name_of};
 use crate::jobs::job_list::Fields;
-use crate::terminal::output::{cell, say};
+use crate::terminal::output::say;
 
 struct Input {
     source: Source,
     /// Empty for a single input without a path.
     name: String,
     /// The earlier job that is used for it.
-    reused: Option<Value>,
+    reused: Option<Job>,
     /// An earlier job would be used, but its output is gone.
     has_lost_output: bool,
 }
@@ -87,7 +89,7 @@ pub(super) async fn run(
     for Input { source, name, reused, .. } in inputs {
         let reused = reused.map(|job| Outcome::of(source.name(), String::new(), Ok(job)));
         let Some(outcome) = reused.or_else(|| submitted.next()) else { continue };
-        chosen.push(outcome.job.as_ref().map(|job| (cell(&job["id"]), name)));
+        chosen.push(outcome.job.as_ref().map(|job| (job.id(), name)));
         outcomes.push(outcome);
     }
     match chosen.into_iter().collect::<Option<Vec<_>>>() {
@@ -114,17 +116,18 @@ fn named_inputs(args: &JobArgs, spec: &Map<String, Value>, sources: Vec<Source>)
     Ok(sources.into_iter().zip(labels).map(input).collect())
 }
 
-fn is_usable(job: &Value) -> bool {
-    job["state"] != "failed" && job["state"] != "cancelled"
+/// A job in a state that this build does not know is usable, so its input does not run again.
+fn is_usable(job: &Job) -> bool {
+    !job.state.is_failed_or_cancelled()
 }
 
-fn say_plan(inputs: &[Input], jobs: &[Value]) {
-    let members = || jobs.iter().filter(|job| job["replaced"] != true);
-    let mut newest: std::collections::BTreeMap<&str, &Value> =
+fn say_plan(inputs: &[Input], jobs: &[Job]) {
+    let members = || jobs.iter().filter(|job| job.replaced != Some(true));
+    let mut newest: std::collections::BTreeMap<&str, &Job> =
         members().map(|job| (name_of(job).unwrap_or_default(), job)).collect();
     let lost: Vec<&str> = inputs.iter().filter(|input| input.has_lost_output).map(|input| &*input.name).collect();
     let due = inputs.iter().filter(|input| input.reused.is_none() && !input.has_lost_output);
-    let earlier: Vec<Option<&Value>> = due.map(|input| newest.get(&*input.name).copied()).collect();
+    let earlier: Vec<Option<&Job>> = due.map(|input| newest.get(&*input.name).copied()).collect();
     let new = earlier.iter().filter(|job| job.is_none()).count();
     let changed = earlier.iter().filter(|job| job.is_some_and(is_usable)).count();
     let (all, failed) = (counted(inputs.len(), "input"), earlier.len() - new - changed);
@@ -140,12 +143,9 @@ fn say_plan(inputs: &[Input], jobs: &[Value]) {
     for input in inputs {
         newest.remove(&*input.name);
     }
-    let reused: BTreeSet<_> = inputs.iter().filter_map(|it| it.reused.as_ref()?["id"].as_str()).collect();
-    let is_gone = |job: &&Value| {
-        newest.contains_key(name_of(job).unwrap_or_default())
-            && job["id"].as_str().is_some_and(|id| !reused.contains(id))
-    };
-    let gone: Vec<&str> = members().filter(is_gone).filter_map(|job| name_of(job).or(job["id"].as_str())).collect();
+    let reused: BTreeSet<_> = inputs.iter().filter_map(|it| Some(&it.reused.as_ref()?.id)).collect();
+    let is_gone = |job: &&Job| newest.contains_key(name_of(job).unwrap_or_default()) && !reused.contains(&job.id);
+    let gone: Vec<&str> = members().filter(is_gone).map(|job| name_of(job).unwrap_or(&job.id)).collect();
     if !gone.is_empty() {
         say(&format!("these inputs are gone, and their jobs leave the batch: {}", first_names(&gone, gone.len())));
     }
@@ -158,12 +158,12 @@ fn say_lost(names: &[&str]) {
 }
 
 /// An update starts every job from the beginning.
-fn warn_of_checkpoints(inputs: &[Input], jobs: &[Value]) {
+fn warn_of_checkpoints(inputs: &[Input], jobs: &[Job]) {
     let due: BTreeSet<&str> = inputs.iter().filter(|input| input.reused.is_none()).map(|it| &*it.name).collect();
     let has_checkpoint =
-        |job: &&Value| job["replaced"] != true && job["state"] != "completed" && job["saved"].is_object();
+        |job: &&Job| job.replaced != Some(true) && job.state != JobState::Completed && job.saved.is_some();
     let named = jobs.iter().filter(has_checkpoint).filter(|job| due.contains(name_of(job).unwrap_or_default()));
-    let ids: Vec<&str> = named.filter_map(|job| job["id"].as_str()).collect();
+    let ids: Vec<&str> = named.map(|job| job.id.as_str()).collect();
     if !ids.is_empty() {
         say(&format!(
             "warning: these jobs have checkpoints, but their inputs start from the beginning: {}. To continue one \
@@ -175,7 +175,7 @@ fn warn_of_checkpoints(inputs: &[Input], jobs: &[Value]) {
 
 /// Says in which ways the reused jobs may differ from new ones.
 fn warn_of_reuse(inputs: &[Input], spec: &Map<String, Value>) {
-    let reused: Vec<(&Input, &Value)> = inputs.iter().filter_map(|it| Some((it, it.reused.as_ref()?))).collect();
+    let reused: Vec<(&Input, &Job)> = inputs.iter().filter_map(|it| Some((it, it.reused.as_ref()?))).collect();
     let image = spec.get("image").and_then(Value::as_str);
     if let Some(image) = image.filter(|image| !image.contains('@') && !reused.is_empty()) {
         say(&format!(
@@ -184,14 +184,14 @@ fn warn_of_reuse(inputs: &[Input], spec: &Map<String, Value>) {
             printable(image)
         ));
     }
-    let is_renamed = |(input, job): &&(&Input, &Value)| name_of(job).unwrap_or_default() != input.name;
+    let is_renamed = |(input, job): &&(&Input, &Job)| name_of(job).unwrap_or_default() != input.name;
     let renamed: Vec<&str> = reused.iter().filter(is_renamed).map(|(input, _)| &*input.name).collect();
     if !renamed.is_empty() {
         let names = first_names(&renamed, renamed.len());
         say(&format!("these inputs use jobs that ran with another directory in their name (CIRO_JOB_NAME): {names}"));
     }
     for tag in spec.get("tags").and_then(Value::as_array).into_iter().flatten().skip(1) {
-        let lacking = reused.iter().filter(|(_, job)| job["tags"].as_array().is_none_or(|all| !all.contains(tag)));
+        let lacking = reused.iter().filter(|(_, job)| !job.tags.iter().any(|it| it == tag));
         if let count @ 1.. = lacking.count() {
             say(&format!(
                 "warning: {} not get the tag {tag}",

@@ -34,6 +34,11 @@ pub fn json(value: &Value) -> Result<(), Failure> {
     line(&format!("{value:#}"))
 }
 
+/// Writes a list of bodies. See [`list`].
+pub fn list_of(items: &[impl serde::Serialize], columns: &[(&str, &str)]) -> Result<(), Failure> {
+    list(&Vec::from_iter(items.iter().map(|item| serde_json::json!(item))), columns)
+}
+
 /// Writes a table with upper-case headings and no borders, which is easy to read and to process with `cut`.
 pub fn table(headings: &[&str], rows: Vec<Vec<String>>) -> Result<(), Failure> {
     line(&match screen::width() {
@@ -78,6 +83,11 @@ pub fn at<'v>(value: &'v Value, path: &str) -> &'v Value {
 fn short(value: &Value) -> String {
     let text = cell(value);
     if text.chars().count() <= CELL_MAX { text } else { text.chars().take(CELL_MAX - 1).chain(['…']).collect() }
+}
+
+/// A text that may be missing, as a cell.
+pub fn or_dash(text: Option<&str>) -> String {
+    printable(text.unwrap_or("-"))
 }
 
 /// A value as a single line.

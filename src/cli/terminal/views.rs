@@ -1,46 +1,54 @@
 //! Jobs, workers and health for a person at a terminal: the most important fact comes first.
 
 use ciro_base::clock;
+use ciro_bodies::job::JobBody;
+use ciro_bodies::job_error::ErrorBody;
+use ciro_bodies::summary::{GroupBody, Summary};
+use ciro_bodies::worker::{CapabilitiesBody, WorkerBody};
+use ciro_domain::JobState;
+use ciro_domain::basics::plural::counted_as;
 use ciro_submission::json_format::parse_time;
 use indicatif::HumanBytes;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::output::{self, at, cell, counted, duration, milliseconds};
+use super::output::{self, cell, counted, duration, milliseconds};
 use super::screen::{bold, short_ids, state};
 use super::terminal_text::indented;
+use crate::connection::typed::{Job, Typed};
 use crate::error::{Failure, printable};
 use crate::money::{amounts, bill};
 
-fn text(item: &Value, path: &str) -> Option<String> {
-    let value = at(item, path);
-    amounts::of_field(path, value).or_else(|| Some(cell(value))).filter(|text| !["", "-"].contains(&text.as_str()))
+/// `None` for an empty text.
+fn text(text: &str) -> Option<String> {
+    Some(printable(text)).filter(|text| !["", "-"].contains(&text.as_str()))
 }
 
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
+fn maybe(given: &Option<String>) -> Option<String> {
+    text(given.as_deref()?)
 }
 
-fn words(code: &Value) -> String {
-    cell(code).replace('_', " ")
+fn amount(given: &str) -> Option<String> {
+    text(&amounts::in_text(given))
+}
+
+fn words(code: &str) -> String {
+    printable(code).replace('_', " ")
 }
 
 /// Such as `3 min`.
-fn age(time: &Value) -> Option<String> {
-    let seconds = clock::now().since(parse_time(time.as_str()?)?) / 1_000;
+fn age(time: &str) -> Option<String> {
+    let seconds = clock::now().since(parse_time(time)?) / 1_000;
     Some(duration(seconds).split(' ').take(2).collect::<Vec<_>>().join(" "))
 }
 
-fn ago(time: &Value) -> Option<String> {
-    Some(format!("{} ago, at {}", age(time)?, cell(time)))
+fn ago(time: &str) -> Option<String> {
+    Some(format!("{} ago, at {}", age(time)?, printable(time)))
 }
 
 /// The last line of an error, where programs usually name the cause.
-fn last_words(error: &Value) -> Option<String> {
-    let last = indented(error["detail"].as_str()?).lines().last().map(|line| short_ids(&printable(line.trim())));
-    match last {
-        Some(last) if error["code"] == "exit_code" => Some(last),
-        _ => Some(words(&error["code"])),
-    }
+fn last_words(error: &ErrorBody) -> String {
+    let last = indented(&error.detail).lines().last().map(|line| short_ids(&printable(line.trim())));
+    last.filter(|_| error.code == "exit_code").unwrap_or_else(|| words(&error.code))
 }
 
 /// A table without the columns that no row has a value for.
@@ -57,167 +65,193 @@ fn fields<const N: usize>(all: [(&str, Option<String>); N]) -> Result<(), Failur
     output::table(&[], all.into_iter().filter_map(|(label, value)| Some(vec![label.to_owned(), value?])).collect())
 }
 
-fn short_id(id: &Value) -> Option<String> {
-    id.as_str().map(|id| short_ids(&printable(id)))
+fn short_id(id: &str) -> String {
+    short_ids(&printable(id))
 }
 
-fn title(kind: &str, item: &Value) -> Result<(), Failure> {
-    let name = text(item, "name").unwrap_or_else(|| format!("{kind} {}", short_ids(&cell(&item["id"]))));
-    let current = cell(&item["state"]);
+fn title(kind: &str, id: &str, name: &Option<String>, current: &str) -> Result<(), Failure> {
+    let name = maybe(name).unwrap_or_else(|| format!("{kind} {}", short_id(id)));
     let is_too_long = super::screen::width().is_some_and(|width| name.chars().count() + 2 + current.len() > width);
     let gap = if is_too_long { "\n" } else { "  " };
-    output::line(&format!("{}{gap}{}", bold(&name), state(&current)))
+    output::line(&format!("{}{gap}{}", bold(&name), state(&printable(current))))
 }
 
-pub fn jobs(jobs: &[Value]) -> Result<(), Failure> {
-    let row = |job: &Value| {
-        let failure = || last_words(&job["error"]).filter(|_| job["state"] == "failed");
-        let of_check = job.get("check_reason").map(|reason| format!("its check: {}", words(reason)));
-        let why = of_check.or(job.get("reason").map(words)).or_else(failure).or_else(|| raised_calls(job));
-        let owed = bill::billed(job).map(|owed| amounts::show(owed, &std::io::stdout()));
-        let worker = text(job, "worker_name").or(short_id(&job["worker_id"]));
+pub fn jobs(jobs: &[Job]) -> Result<(), Failure> {
+    let row = |job: &Job| {
+        let of_check = job.check_reason.as_deref().map(|reason| format!("its check: {}", words(reason)));
+        let why = of_check.or(job.reason.as_deref().map(words)).or(failure(job).map(last_words));
         [
-            short_id(&job["id"]),
-            text(job, "name"),
-            text(job, "state"),
-            why,
-            text(job, "type"),
-            age(&job["submitted_at"]),
-            owed,
-            worker,
+            Some(short_id(&job.id)),
+            maybe(&job.name),
+            text(job.state.as_str()),
+            why.or_else(|| raised_calls(job)),
+            text(&job.r#type),
+            age(&job.submitted_at),
+            bill::billed(job).map(|owed| amounts::show(owed, &std::io::stdout())),
+            maybe(&job.worker_name).or(job.worker_id.as_deref().map(short_id)),
         ]
     };
     table(["id", "name", "state", "reason", "type", "age", "owed", "worker"], jobs.iter().map(row))
 }
 
-fn raised_calls(job: &Value) -> Option<String> {
-    let calls = usize::try_from(job["raised_calls"].as_u64()?).ok()?;
-    Some(ciro_domain::basics::plural::counted_as(calls, "call has", "calls have") + " raised an exception")
+fn failure(job: &JobBody) -> Option<&ErrorBody> {
+    job.error.as_ref().filter(|_| job.state == JobState::Failed)
+}
+
+fn raised_calls(job: &JobBody) -> Option<String> {
+    Some(counted_as(job.raised_calls?, "call has", "calls have") + " raised an exception")
+}
+
+fn run_time(job: &JobBody) -> Option<String> {
+    let [assigned, started, finished] =
+        [&job.assigned_at, &job.started_at, &job.finished_at].map(|time| parse_time(time.as_deref()?));
+    // A short run has no start of its own in the log.
+    let has_own_start = job.state != JobState::Completed || (started.is_some() && started != finished);
+    let start = if has_own_start { started } else { assigned }?;
+    Some(milliseconds(finished.unwrap_or_else(clock::now).since(start)))
 }
 
 /// `why` is the explanation of a job that waits.
-pub fn job(job: &Value, why: Option<String>) -> Result<(), Failure> {
-    title("Job", job)?;
-    let error = job["error"]["detail"].as_str().filter(|_| job["state"] == "failed").map(|detail| {
-        match job["error"]["code"] == "exit_code" {
-            true => indented(detail),
-            false => format!("{}: {}", words(&job["error"]["code"]), short_ids(&indented(detail))),
-        }
+pub fn job(job: &JobBody, why: Option<String>) -> Result<(), Failure> {
+    title("Job", &job.id, &job.name, job.state.as_str())?;
+    let error = failure(job).map(|error| match error.code == "exit_code" {
+        true => indented(&error.detail),
+        false => format!("{}: {}", words(&error.code), short_ids(&indented(&error.detail))),
     });
     error.or(why).or_else(|| raised_calls(job)).iter().try_for_each(|lead| output::paragraph(lead))?;
-    crate::jobs::checkpoint_warnings::warnings(job)
-        .iter()
-        .try_for_each(|warning| output::paragraph(&format!("Warning: {warning}")))?;
-    let time = |field: &str| parse_time(job[field].as_str()?);
-    // A short run has no start of its own in the log.
-    let has_own_start =
-        job["state"] != "completed" || time("started_at").is_some_and(|it| Some(it) != time("finished_at"));
-    let start = time(if has_own_start { "started_at" } else { "assigned_at" });
-    let ran = start.map(|start| milliseconds(time("finished_at").unwrap_or_else(clock::now).since(start)));
-    let trust = if job["worker_trusted"] == true { "trusted" } else { "a stranger" };
-    let name = text(job, "worker_name").map(|name| name + ", ").unwrap_or_default();
+    for warning in job.checkpoint_warnings.iter().flatten() {
+        output::paragraph(&format!("Warning: {}", printable(warning)))?;
+    }
+    let trust = if job.worker_trusted { "trusted" } else { "a stranger" };
+    let name = maybe(&job.worker_name).map(|name| name + ", ").unwrap_or_default();
     output::line("")?;
     fields([
-        ("Id", text(job, "id")),
-        ("Type", text(job, "type")),
-        ("Image", text(job, "container.image")),
-        ("Variables", text(job, "env")),
-        ("Input", job["input"]["size"].as_u64().map(|size| HumanBytes(size).to_string())),
-        ("Tags", text(job, "tags")),
-        ("Client", text(job, "client").or(text(job, "client_address"))),
-        ("After", job["after"].as_array().map(|parents| counted(parents.len() as u64, "job"))),
-        ("Worker", short_id(&job["worker_id"]).map(|id| format!("{name}{id}, {trust}"))),
-        ("Attempts", text(job, "attempt").filter(|_| job["attempt"] != 0)),
-        ("Submitted", ago(&job["submitted_at"])),
-        ("Run time", ran),
-        ("Deadline", text(job, "deadline")),
-        ("Checkpoint", ago(&job["saved"]["saved_at"])),
-        ("Left out of it", text(job, "saved.left_out")),
-        ("Check", text(job, "check.state")),
-        ("Highest price", text(job, "max_price")),
-        ("Time paid for", job["used_ms"].as_u64().or(job["paid_for_ms"].as_u64()).map(milliseconds)),
-        ("Owed", text(job, "owed")),
-        ("Settlement", text(job, "settlement.state")),
-        ("Callback", text(job, "callback.state")),
+        ("Id", text(&job.id)),
+        ("Type", text(&job.r#type)),
+        ("Image", job.container.as_ref().and_then(|container| text(&container.image))),
+        ("Variables", text(&cell(&json!(job.env)))),
+        ("Input", Some(HumanBytes(job.input.size).to_string())),
+        ("Tags", text(&job.tags.join(", "))),
+        ("Client", maybe(&job.client).or(maybe(&job.client_address))),
+        ("After", job.after.as_ref().map(|parents| counted(parents.len(), "job"))),
+        ("Worker", job.worker_id.as_ref().map(|id| format!("{name}{}, {trust}", short_id(id)))),
+        ("Attempts", (job.attempt > 0).then(|| job.attempt.to_string())),
+        ("Submitted", ago(&job.submitted_at)),
+        ("Run time", run_time(job)),
+        ("Deadline", maybe(&job.deadline)),
+        ("Checkpoint", job.saved.as_ref().and_then(|saved| ago(&saved.saved_at))),
+        ("Left out of it", job.saved.as_ref().and_then(|saved| maybe(&saved.left_out))),
+        ("Check", job.check.as_ref().and_then(|check| text(&check.state))),
+        ("Highest price", job.max_price.as_deref().and_then(amount)),
+        ("Time paid for", job.used_ms.or(job.paid_for_ms).map(milliseconds)),
+        ("Owed", job.owed.as_deref().and_then(amount)),
+        ("Settlement", maybe(&job.settlement.state)),
+        ("Callback", job.callback.as_ref().and_then(|callback| text(&callback.state))),
     ])?;
-    let next = match job["state"].as_str() {
-        Some("completed") => "result",
-        _ if job["attempt"] == 0 => "explain",
+    let next = match job.attempt {
+        _ if job.state == JobState::Completed => "result",
+        0 => "explain",
         _ => "logs",
     };
-    output::line(&format!(
-        "\nMore: `ciro-coordinator job {next} {}`, or --json for all fields",
-        short_ids(&cell(&job["id"]))
-    ))
+    output::line(&format!("\nMore: `ciro-coordinator job {next} {}`, or --json for all fields", short_id(&job.id)))
 }
 
-pub fn summary(summary: &Value) -> Result<(), Failure> {
-    let counts = summary["counts"].as_object().into_iter().flatten().filter(|(_, count)| **count != 0);
+pub fn summary(summary: &Summary) -> Result<(), Failure> {
+    let counts = summary.counts.iter().filter(|(_, count)| **count != 0);
     let counts: Vec<String> = counts.map(|(name, count)| format!("{count} {}", state(&printable(name)))).collect();
     output::line(&if counts.is_empty() { "There is no job.".to_owned() } else { counts.join(", ") })?;
-    if let Some(owed) = text(summary, "totals.owed") {
-        let left = summary["totals"]["left_secs"].as_u64().map(|secs| format!(", about {} left", duration(secs)));
-        output::line(&format!("{owed} owed{}", left.unwrap_or_default()))?;
+    if let Some(totals) = &summary.totals {
+        let left = totals.left_secs.map(|secs| format!(", about {} left", duration(secs)));
+        output::line(&format!("{} owed{}", amount(&totals.owed).unwrap_or_default(), left.unwrap_or_default()))?;
     }
-    for kind in ["failed", "waiting"].into_iter().filter(|kind| !items(&summary[kind]).is_empty()) {
-        let row = |group: &Value| {
-            let why = last_words(&group["example_error"])
-                .filter(|_| kind == "failed")
-                .unwrap_or_else(|| words(&group["reason"]));
-            [
-                text(group, "count"),
-                text(group, "type"),
-                text(group, "example_name").or(short_id(&group["example_id"])),
-                Some(why),
-            ]
+    for (kind, groups) in [("failed", &summary.failed), ("waiting", &summary.waiting)] {
+        let row = |group: &GroupBody| {
+            let error = group.example_error.as_ref().filter(|_| kind == "failed");
+            let why = error.map_or_else(|| words(&group.reason), last_words);
+            let example = maybe(&group.example_name).unwrap_or_else(|| short_id(&group.example_id));
+            [Some(group.count.to_string()), text(&group.r#type), Some(example), Some(why)]
         };
-        output::line("")?;
-        table([kind, "type", "example", "its reason"], items(&summary[kind]).iter().map(row))?;
+        if !groups.is_empty() {
+            output::line("")?;
+            table([kind, "type", "example", "its reason"], groups.iter().map(row))?;
+        }
     }
     Ok(())
 }
 
-fn gpus(worker: &Value) -> Option<String> {
-    let count = worker["capabilities"]["gpu_count"].as_u64().filter(|count| *count > 0)?;
-    let claims = if worker["trusted"] == true { "" } else { "claims " };
-    Some(format!("{claims}{count} × {}", text(worker, "capabilities.gpu_model").unwrap_or_default()))
+fn gpus(worker: &WorkerBody) -> Option<String> {
+    let CapabilitiesBody { gpu_count, gpu_model, .. } = &worker.capabilities;
+    let claims = if worker.trusted { "" } else { "claims " };
+    (*gpu_count > 0).then(|| format!("{claims}{gpu_count} × {}", printable(gpu_model)))
 }
 
-fn slots(worker: &Value) -> Option<String> {
-    Some(format!("{}/{}", text(worker, "jobs_running")?, text(worker, "max_parallel_jobs")?))
+fn slots(worker: &WorkerBody) -> Option<String> {
+    Some(format!("{}/{}", worker.jobs_running, worker.max_parallel_jobs))
 }
 
-pub fn workers(workers: &[Value]) -> Result<(), Failure> {
-    let row = |it: &Value| {
-        let [name, state, trust, types, reputation, free] =
-            ["name", "state", "trust", "capabilities.job_types", "reputation", "free"].map(|path| text(it, path));
-        let free_gpus = gpus(it).and(text(it, "free_gpus"));
-        [short_id(&it["id"]), name, state, trust, slots(it), free_gpus, gpus(it), types, reputation, free]
+pub fn trust(worker: &WorkerBody) -> &'static str {
+    match (worker.trusted, worker.blocked) {
+        (true, _) => "trusted",
+        (false, true) => "blocked",
+        (false, false) => "stranger",
+    }
+}
+
+/// Adds "(not ready)" or "(paused)" to the types that the worker does not bid for.
+pub fn job_types(worker: &WorkerBody) -> Option<String> {
+    let marked = |kind: &String| match worker.unavailable.iter().find(|it| it.r#type == *kind) {
+        Some(found) => format!("{kind} ({})", words(&found.reason)),
+        None => kind.clone(),
+    };
+    text(&Vec::from_iter(worker.capabilities.job_types.iter().map(marked)).join(", "))
+}
+
+/// Nodes of earlier versions tell only which GPUs are not reserved.
+fn free_gpus(worker: &WorkerBody) -> Option<u32> {
+    worker.free_gpus.or(worker.free.as_ref().map(|free| free.gpus))
+}
+
+/// The free resources in one cell.
+pub fn free(worker: &WorkerBody) -> Option<String> {
+    let (free, free_gpus) = (worker.free.as_ref()?, free_gpus(worker)?);
+    let gpus = match worker.capabilities.gpu_count {
+        0 => String::new(),
+        all => format!(", {free_gpus}/{all} GPUs{}", if worker.trusted { "" } else { " (claimed)" }),
+    };
+    Some(format!("{}, {:.1} GiB{gpus}", counted(free.cpus, "CPU"), free.ram_mb as f64 / 1_024.0))
+}
+
+pub fn workers(workers: &[Typed<WorkerBody>]) -> Result<(), Failure> {
+    let row = |it: &Typed<WorkerBody>| {
+        let (id, reputation) = (Some(short_id(&it.id)), Some(it.reputation.to_string()));
+        let (name, state, trust) = (maybe(&it.name), text(&it.state), text(trust(it)));
+        let free_gpus = gpus(it).and(free_gpus(it)).map(|count| count.to_string());
+        [id, name, state, trust, slots(it), free_gpus, gpus(it), job_types(it), reputation, free(it)]
     };
     let headings = ["id", "name", "state", "trust", "jobs", "free GPUs", "GPUs", "types", "reputation", "free"];
     table(headings, workers.iter().map(row))
 }
 
-pub fn worker(worker: &Value) -> Result<(), Failure> {
-    title("Worker", worker)?;
-    for off in items(&worker["unavailable"]) {
-        output::paragraph(&format!("{} is {}: {}", cell(&off["type"]), words(&off["reason"]), cell(&off["detail"])))?;
+pub fn worker(worker: &WorkerBody) -> Result<(), Failure> {
+    title("Worker", &worker.id, &worker.name, &worker.state)?;
+    for off in &worker.unavailable {
+        output::paragraph(&printable(&format!("{} is {}: {}", off.r#type, words(&off.reason), off.detail)))?;
     }
-    let has = &worker["capabilities"];
+    let has = &worker.capabilities;
     output::line("")?;
     fields([
-        ("Id", text(worker, "id")),
-        ("Trust", text(worker, "trust")),
+        ("Id", text(&worker.id)),
+        ("Trust", text(trust(worker))),
         ("Jobs", slots(worker)),
-        ("Job types", text(has, "job_types")),
-        ("Machine", has["ram_gb"].as_f64().map(|ram| format!("{}, {ram:.1} GiB", counted(&has["cpu_cores"], "CPU")))),
+        ("Job types", job_types(worker)),
+        ("Machine", Some(format!("{}, {:.1} GiB", counted(has.cpu_cores, "CPU"), has.ram_gb))),
         ("GPUs", gpus(worker)),
-        ("Free", text(worker, "free")),
-        ("Region", text(worker, "location.region")),
-        ("Reputation", text(worker, "reputation").map(|score| format!("{score} of 1000"))),
-        ("Paid to", text(worker, "payout_address")),
-        ("Last seen", ago(&worker["last_heartbeat_at"])),
-        ("Version", text(worker, "version")),
+        ("Free", free(worker)),
+        ("Region", text(&worker.location.region)),
+        ("Reputation", Some(format!("{} of 1000", worker.reputation))),
+        ("Paid to", maybe(&worker.payout_address)),
+        ("Last seen", worker.last_heartbeat_at.as_deref().and_then(ago)),
+        ("Version", text(&worker.version)),
     ])
 }
 
@@ -228,7 +262,7 @@ pub fn health(health: &Value) -> Result<(), Failure> {
         ["unhealthy", "degraded", "healthy", "disabled"].iter().position(|status| it["status"] == *status)
     });
     let row = |(name, it): (&String, &Value)| {
-        let detail = text(it, "detail").map(|detail| format!(": {}", short_ids(&detail))).unwrap_or_default();
+        let detail = text(&cell(&it["detail"])).map(|detail| format!(": {}", short_ids(&detail))).unwrap_or_default();
         vec![printable(name), state(&cell(&it["status"])) + &detail]
     };
     output::table(&[], components.into_iter().map(row).collect())

@@ -189,8 +189,9 @@ fn commands_about_access_send_the_right_requests() {
         ("access kafka --spend", "GET /access?consistency=linearizable", json!(null)),
     ];
     for (command, request, body) in cases {
-        let server = Server::new(|_, _| {
-            let workers = json!([{ "id": "w", "name": "attic" }]);
+        let server = Server::new(|_, asked| {
+            let is_list = asked.line.starts_with("GET /workers");
+            let workers = if is_list { json!([{ "id": "w", "name": "attic" }]) } else { json!(["w"]) };
             Reply::Json(200, json!({ "kafka": { "spend": true, "accounts": ["any"] }, "workers": workers }))
         });
         assert_eq!(line(command, &[&server]), 0, "{command}");

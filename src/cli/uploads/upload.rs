@@ -134,7 +134,8 @@ impl Content {
         let call = Call::post(format!("{}/upload", path(self.id.sha256))).query("size", self.id.size);
         let answer = client.call(&call.idempotent().final_on("files_full")).await.map_err(|failure| {
             match failure.has_code("unknown_route") {
-                true => Failure::new(Kind::Refused, "this node is too old to store files (not_available)")
+                true => Failure::new(Kind::Refused, "this node is too old to store files")
+                    .with_code("not_available")
                     .hint("put the file on a server from which workers can download it, and use --input-uri"),
                 false => failure,
             }
@@ -194,7 +195,8 @@ pub async fn check_size(client: &Client, size: u64) -> Result<(), Failure> {
 
 /// The same failure as a node's refusal.
 fn too_large(what: &str, limit: u64) -> Failure {
-    Failure::new(Kind::Refused, format!("{what}, the limit is {limit} (file_too_large)"))
+    Failure::new(Kind::Refused, format!("{what}, the limit is {limit}"))
+        .with_code("file_too_large")
         .hint("split the input, or ask the operator to raise files.max_file_mb")
 }
 

@@ -1,5 +1,6 @@
 //! `/admission`: which workers may take part.
 
+use ciro_bodies::access::AdmissionBody;
 use ciro_domain::Command;
 use ciro_domain::access::{AccessCommand, Right, WorkerInvitation};
 use serde::{Deserialize, Serialize};
@@ -49,15 +50,6 @@ pub fn routes() -> Vec<Route> {
         .write()
         .problems(&[Code::UnknownWorker]),
     ]
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = Admission)]
-struct AdmissionBody {
-    /// Whether only admitted workers may take part.
-    closed: bool,
-    /// The admitted workers. They count while the cluster is closed.
-    workers: Vec<String>,
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -1,5 +1,6 @@
 //! `/audit`: who did what.
 
+use ciro_bodies::access::AuditBody;
 use ciro_domain::access::{AuditEntry, Identity};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -27,22 +28,6 @@ pub fn routes() -> Vec<Route> {
 struct AuditList {
     entries: Vec<AuditBody>,
     next_cursor: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = AuditEntry)]
-struct AuditBody {
-    number: u64,
-    #[schema(format = DateTime)]
-    at: String,
-    /// The id of a token, `local user 1000 on 12D3…`, or `anonymous`.
-    caller: String,
-    /// The address that the call came from; null for a node's own socket.
-    address: Option<String>,
-    action: String,
-    target: String,
-    /// done, or the code of the error.
-    outcome: String,
 }
 
 async fn list(api: Api, request: Request) -> Result<Response, Problem> {

@@ -41,8 +41,8 @@ pub fn rights(names: &[String]) -> Result<Rights, Problem> {
 }
 
 /// The shortest list with the same meaning.
-pub fn right_names(rights: Rights) -> Vec<&'static str> {
-    rights.listed().into_iter().map(Right::as_str).collect()
+pub fn right_names(rights: Rights) -> Vec<String> {
+    rights.listed().into_iter().map(|right| right.as_str().to_owned()).collect()
 }
 
 pub fn rights_schema() -> Array {

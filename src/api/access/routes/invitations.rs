@@ -3,6 +3,7 @@
 //! The node draws the secrets. The answer shows them once, and the log gets only their digests. A secret that gives
 //! nothing is refused without a log entry, because anybody may send one.
 
+use ciro_bodies::access::{Role, TicketBody, TicketList};
 use ciro_domain::access::{
     AccessCommand, ClientSecret, Grant, Holder, Invitation, NodeAddresses, Ticket, TicketCommand, TicketRefusal,
     WorkerInvitation,
@@ -82,13 +83,6 @@ struct InvitationRequest {
     max_price: Option<String>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-enum Role {
-    Worker,
-    Client,
-}
-
 #[derive(Serialize, ToSchema)]
 #[schema(as = PersonalInvitation)]
 struct Created {
@@ -104,27 +98,6 @@ struct Created {
     closed: bool,
     /// Whether this request has given the first credit.
     credited: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = PersonalInvitationList)]
-struct TicketList {
-    invitations: Vec<TicketBody>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = InvitationSecret)]
-struct TicketBody {
-    name: String,
-    #[schema(inline)]
-    role: Role,
-    trusted: bool,
-    #[schema(pattern = "^(open|used|expired|revoked)$")]
-    state: &'static str,
-    /// The id of the worker or token.
-    used_by: Option<String>,
-    #[schema(format = DateTime)]
-    expires_at: String,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -157,13 +130,13 @@ async fn list(api: Api, _: Request) -> Result<Response, Problem> {
 fn body(ticket: &Ticket, now: Timestamp) -> TicketBody {
     TicketBody {
         name: ticket.name.to_string(),
-        role: if ticket.grant == Grant::Token { Role::Client } else { Role::Worker },
+        role: if ticket.grant == Grant::Token { "client" } else { "worker" }.to_owned(),
         trusted: ticket.grant == Grant::TrustedWorker,
         state: match ticket.refusal(now) {
-            None => "open",
-            Some(TicketRefusal::Used) => "used",
-            Some(TicketRefusal::Expired) => "expired",
-            Some(TicketRefusal::Revoked | TicketRefusal::Unknown) => "revoked",
+            None => "open".to_owned(),
+            Some(TicketRefusal::Used) => "used".to_owned(),
+            Some(TicketRefusal::Expired) => "expired".to_owned(),
+            Some(TicketRefusal::Revoked | TicketRefusal::Unknown) => "revoked".to_owned(),
         },
         used_by: ticket.holder.map(|holder| match holder {
             Holder::Worker(worker) => worker.to_string(),

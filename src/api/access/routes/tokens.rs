@@ -2,6 +2,7 @@
 //!
 //! The node draws the secret. The answer shows it once, and the log gets only its digest.
 
+use ciro_bodies::access::{TokenBody, TokenList};
 use ciro_domain::access::{AccessCommand, NewToken, Token, TokenId, TokenSecret};
 use ciro_domain::money::ledger::PrepaidToken;
 use ciro_domain::{Command, State};
@@ -100,31 +101,6 @@ struct TokenRequest {
 }
 
 #[derive(Serialize, ToSchema)]
-#[schema(as = Token)]
-struct TokenBody {
-    id: String,
-    name: String,
-    #[schema(pattern = "^(valid|expired|revoked)$")]
-    state: &'static str,
-    rights: Vec<&'static str>,
-    client: String,
-    accounts: Vec<String>,
-    rate: Option<u32>,
-    only_trusted: bool,
-    prepaid: bool,
-    max_price: Option<String>,
-    #[schema(format = DateTime)]
-    created_at: String,
-    #[schema(format = DateTime)]
-    expires_at: Option<String>,
-}
-
-#[derive(Serialize, ToSchema)]
-struct TokenList {
-    tokens: Vec<TokenBody>,
-}
-
-#[derive(Serialize, ToSchema)]
 #[schema(as = CreatedToken)]
 struct Created {
     /// The secret: for `Authorization: Bearer`, or a file that CIRO_TOKEN_FILE names.
@@ -170,9 +146,9 @@ fn body(token: &Token, state: &State) -> TokenBody {
         id: token.id.to_string(),
         name: token.name.to_string(),
         state: match token.revoked_at {
-            Some(_) => "revoked",
-            None if token.is_expired(state.now()) => "expired",
-            None => "valid",
+            Some(_) => "revoked".to_owned(),
+            None if token.is_expired(state.now()) => "expired".to_owned(),
+            None => "valid".to_owned(),
         },
         rights: right_names(token.rights),
         client: token.client.to_string(),

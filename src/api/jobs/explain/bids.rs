@@ -2,63 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use ciro_bodies::explanation::{LostBody, PriceBody, RoundBody};
 use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::market::unplaced::{GoingPrice, LostBid, UnplacedRound, Why};
 use ciro_domain::{Job, Timestamp};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::candidates::RankedWorker;
 use super::price_wait::PriceWait;
 use super::refusals;
 use crate::{Context, json_format};
-
-/// The price that a job offers.
-#[derive(Serialize, ToSchema)]
-#[schema(as = JobOffer)]
-pub struct PriceBody {
-    /// The highest price that the job offers now; null if it accepts any price.
-    offered: Option<String>,
-    max_price: Option<String>,
-    /// When the offer reaches `max_price`, if it rises.
-    #[schema(format = DateTime)]
-    reaches_max_at: Option<String>,
-    /// The lowest price at which a worker would have taken the job in the last round; null if no bid was above the
-    /// offer.
-    would_do: Option<String>,
-    /// When the job will offer that price; null if never or unknown.
-    #[schema(format = DateTime)]
-    would_do_at: Option<String>,
-}
-
-/// A round in which the job was not assigned.
-#[derive(Serialize, ToSchema)]
-#[schema(as = LostRound)]
-pub struct RoundBody {
-    #[schema(format = DateTime)]
-    at: String,
-    attempt: u32,
-    /// The highest price that the job offered; null if it accepted any price.
-    offered: Option<String>,
-    /// Number of workers that answered.
-    answers: usize,
-    /// Number of bids for this job. Only the cheapest are listed.
-    bids: usize,
-    lost: Vec<LostBody>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = LostBid)]
-struct LostBody {
-    worker_id: String,
-    price: String,
-    /// Expected run time in milliseconds; 0 if the worker did not estimate it.
-    expected_ms: u32,
-    #[schema(pattern = "^(too_dear|unfit|no_room)$")]
-    why: &'static str,
-    /// The reason as text.
-    detail: String,
-}
 
 /// The last round in which this attempt was not assigned. Only the leader's copy is valid: another node may still have
 /// one from an earlier term.
@@ -107,44 +59,38 @@ pub fn winning_prices(job: &Job) -> BTreeMap<String, String> {
     prices.map(|(worker, price)| (worker.to_string(), price.to_string())).collect()
 }
 
-impl PriceBody {
-    pub fn of(job: &Job, round: Option<&UnplacedRound>, now: Timestamp) -> Self {
-        let most = job.spec.max_price;
-        let enough = round.and_then(UnplacedRound::enough).filter(|price| job.ceiling(now).is_some_and(|c| c < *price));
-        let rises = job.spec.price_escalation.is_some();
-        Self {
-            offered: job.ceiling(now).map(|price| price.to_string()),
-            max_price: most.map(|price| price.to_string()),
-            reaches_max_at: most.filter(|_| rises).and_then(|most| job.ceiling_reaches(most)).map(json_format::time),
-            would_do: enough.map(|price| price.to_string()),
-            would_do_at: enough.and_then(|price| job.ceiling_reaches(price)).map(json_format::time),
-        }
+pub fn offer(job: &Job, round: Option<&UnplacedRound>, now: Timestamp) -> PriceBody {
+    let most = job.spec.max_price;
+    let enough = round.and_then(UnplacedRound::enough).filter(|price| job.ceiling(now).is_some_and(|c| c < *price));
+    let rises = job.spec.price_escalation.is_some();
+    PriceBody {
+        offered: job.ceiling(now).map(|price| price.to_string()),
+        max_price: most.map(|price| price.to_string()),
+        reaches_max_at: most.filter(|_| rises).and_then(|most| job.ceiling_reaches(most)).map(json_format::time),
+        would_do: enough.map(|price| price.to_string()),
+        would_do_at: enough.and_then(|price| job.ceiling_reaches(price)).map(json_format::time),
     }
 }
 
-impl RoundBody {
-    pub fn of(job: &Job, round: &UnplacedRound, workers: &[RankedWorker]) -> Self {
-        Self {
-            at: json_format::time(round.at),
-            attempt: round.attempt,
-            offered: round.ceiling.map(|price| price.to_string()),
-            answers: round.answers,
-            bids: round.bids,
-            lost: round.cheapest.iter().map(|bid| LostBody::of(job, bid, workers)).collect(),
-        }
+pub fn lost_round(job: &Job, round: &UnplacedRound, workers: &[RankedWorker]) -> RoundBody {
+    RoundBody {
+        at: json_format::time(round.at),
+        attempt: round.attempt,
+        offered: round.ceiling.map(|price| price.to_string()),
+        answers: round.answers,
+        bids: round.bids,
+        lost: round.cheapest.iter().map(|bid| lost_bid(job, bid, workers)).collect(),
     }
 }
 
-impl LostBody {
-    fn of(job: &Job, bid: &LostBid, workers: &[RankedWorker]) -> Self {
-        let (why, detail) = match &bid.why {
-            Why::Unfit(lack) => ("unfit", lack.to_string()),
-            Why::Refused(AwardRefusal::AboveOffer) => ("too_dear", too_dear(job, bid)),
-            Why::Refused(refusal) => (kind_of(*refusal), refusals::describe(*refusal, bid.worker, workers)),
-        };
-        let (worker_id, price) = (bid.worker.to_string(), bid.price.to_string());
-        Self { worker_id, price, expected_ms: bid.expected_ms, why, detail }
-    }
+fn lost_bid(job: &Job, bid: &LostBid, workers: &[RankedWorker]) -> LostBody {
+    let (why, detail) = match &bid.why {
+        Why::Unfit(lack) => ("unfit", lack.to_string()),
+        Why::Refused(AwardRefusal::AboveOffer) => ("too_dear", too_dear(job, bid)),
+        Why::Refused(refusal) => (kind_of(*refusal), refusals::describe(*refusal, bid.worker, workers)),
+    };
+    let (worker_id, price) = (bid.worker.to_string(), bid.price.to_string());
+    LostBody { worker_id, price, expected_ms: bid.expected_ms, why: why.to_owned(), detail }
 }
 
 fn kind_of(refusal: AwardRefusal) -> &'static str {

@@ -4,13 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use ciro_base::soft_state::{Heartbeats, UnavailableType};
+use ciro_bodies::explanation::{GpusBody, MisfitBody, WorkerFit};
 use ciro_domain::basics::plural::counted;
 use ciro_domain::trust::lots::{NoPlace, Places};
 use ciro_domain::workers::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
 use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, Worker, WorkerId};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 use super::occupancy::Occupancy;
 use crate::Context;
@@ -22,49 +21,6 @@ pub const WORKERS_MAX: usize = 100;
 
 /// Job types that a sentence names.
 const TYPES_MAX: usize = 20;
-
-#[derive(Serialize, ToSchema)]
-pub struct WorkerFit {
-    worker_id: String,
-    #[schema(pattern = "^(online|busy|draining|unhealthy|offline|banned)$")]
-    state: &'static str,
-    /// Whether the worker may bid: it accepts jobs and meets all requirements.
-    eligible: bool,
-    /// Free slots according to the worker's last heartbeat; null if this node received none.
-    room: Option<u32>,
-    misfits: Vec<MisfitBody>,
-    /// The first thing that the job needs and other jobs use on this worker, such as "2 free GPUs".
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    lacks_now: Option<String>,
-    /// Only for a worker with GPUs.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    gpus: Option<GpusBody>,
-    /// Only for the few eligible workers that were asked. One that skips the job has the misfit own_rules, whose `wanted`
-    /// is the code from its status. not_known: it is older than version 0.4.0, or has not answered.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false, pattern = "^(bids|skips|not_known)$")]
-    own_answer: Option<&'static str>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[schema(as = GpuUsage)]
-struct GpusBody {
-    total: u32,
-    held: u32,
-    /// The GPUs that a job could get now.
-    free: u32,
-}
-
-/// A requirement that the worker does not meet.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Misfit)]
-struct MisfitBody {
-    requirement: &'static str,
-    wanted: String,
-    offered: String,
-}
 
 /// A worker and the state that users see.
 pub type RankedWorker = (Arc<Worker>, WorkerState);
@@ -134,7 +90,7 @@ impl Candidates {
         let told = seen.into_iter().take(WORKERS_MAX);
         crowd.shown = told.clone().map(|(_, worker, state, ..)| (Arc::clone(worker), state)).collect();
         let fit = |(_, worker, state, live, room): (usize, &Arc<Worker>, _, _, _)| {
-            WorkerFit::of(job, worker, state, (live, room), unavailable(worker).filter(|_| is_present(state)), places)
+            fit_of(job, worker, state, (live, room), unavailable(worker).filter(|_| is_present(state)), places)
         };
         crowd.told = told.map(fit).collect();
         crowd
@@ -187,38 +143,36 @@ fn unknown_type(kind: &str, workers: &[RankedWorker]) -> String {
     format!("no worker runs the type {kind}; they run {}{more}", named.join(", "))
 }
 
-impl WorkerFit {
-    fn of(
-        job: &Job,
-        worker: &Worker,
-        state: WorkerState,
-        (live, room): (CurrentLoad, Option<u32>),
-        unavailable: Option<UnavailableType>,
-        places: &Places,
-    ) -> Self {
-        let body = |UnmetRequirement { requirement, wanted, offered }| MisfitBody {
-            requirement: requirement.as_str(),
-            wanted,
-            offered,
-        };
-        let unmet = obstacles(&job.spec, worker, Some(live)).into_iter().chain(places.obstacle(&job.spec, worker));
-        let mut lacks: Vec<MisfitBody> = unmet.map(body).collect();
-        lacks.extend(job.has_worker(worker.id).then(has_run));
-        lacks.extend(unavailable.map(|unavailable| MisfitBody {
-            requirement: "ready",
-            wanted: format!("to take {} jobs now", job.spec.kind),
-            offered: unavailable.describe(),
-        }));
-        Self {
-            worker_id: worker.id.to_string(),
-            state: state.as_str(),
-            eligible: takes(state) && lacks.is_empty(),
-            room,
-            misfits: lacks,
-            lacks_now: None,
-            gpus: None,
-            own_answer: None,
-        }
+fn fit_of(
+    job: &Job,
+    worker: &Worker,
+    state: WorkerState,
+    (live, room): (CurrentLoad, Option<u32>),
+    unavailable: Option<UnavailableType>,
+    places: &Places,
+) -> WorkerFit {
+    let body = |UnmetRequirement { requirement, wanted, offered }| MisfitBody {
+        requirement: requirement.as_str().to_owned(),
+        wanted,
+        offered,
+    };
+    let unmet = obstacles(&job.spec, worker, Some(live)).into_iter().chain(places.obstacle(&job.spec, worker));
+    let mut lacks: Vec<MisfitBody> = unmet.map(body).collect();
+    lacks.extend(job.has_worker(worker.id).then(has_run));
+    lacks.extend(unavailable.map(|unavailable| MisfitBody {
+        requirement: "ready".to_owned(),
+        wanted: format!("to take {} jobs now", job.spec.kind),
+        offered: unavailable.describe(),
+    }));
+    WorkerFit {
+        worker_id: worker.id.to_string(),
+        state: state.as_str().to_owned(),
+        eligible: takes(state) && lacks.is_empty(),
+        room,
+        misfits: lacks,
+        lacks_now: None,
+        gpus: None,
+        own_answer: None,
     }
 }
 
@@ -232,9 +186,9 @@ pub fn live(context: &Context, leads: bool, worker: WorkerId) -> (CurrentLoad, O
 }
 
 /// Facts that only the leader knows of a job that waits for workers: the bids, and which workers are near enough.
-pub fn unjudged(job: &Job) -> Vec<&'static str> {
+pub fn unjudged(job: &Job) -> Vec<String> {
     let bound = job.spec.requirements.max_network_latency_ms;
-    if bound > 0 { vec!["bids", "max_network_latency_ms"] } else { vec!["bids"] }
+    if bound > 0 { vec!["bids".into(), "max_network_latency_ms".into()] } else { vec!["bids".into()] }
 }
 
 pub fn takes(state: WorkerState) -> bool {
@@ -249,5 +203,5 @@ fn is_present(state: WorkerState) -> bool {
 /// The requirement that a worker misses if it already has a run of the job.
 fn has_run() -> MisfitBody {
     let (wanted, offered) = ("a worker without a run of this job".to_owned(), "one".to_owned());
-    MisfitBody { requirement: "redundancy", wanted, offered }
+    MisfitBody { requirement: "redundancy".to_owned(), wanted, offered }
 }

@@ -1,20 +1,10 @@
 //! The unfinished jobs that a job waits for.
 
+use ciro_bodies::explanation::ParentBody;
 use ciro_domain::{Job, State};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 /// Most parents in an explanation.
 const LISTED_MAX: usize = 100;
-
-#[derive(Clone, Serialize, ToSchema)]
-#[schema(as = AwaitedJob)]
-pub(super) struct ParentBody {
-    #[schema(format = "uuid")]
-    id: String,
-    r#type: String,
-    state: &'static str,
-}
 
 pub(super) struct Awaited {
     pub listed: Vec<ParentBody>,
@@ -25,7 +15,11 @@ pub(super) fn awaited(state: &State, job: &Job) -> Awaited {
     let parents = job.spec.parents();
     let is_open = |it: &Job| !it.state.is_final() || job.spec.fails_with(it.id, Some(it.state));
     let open = parents.iter().filter_map(|id| state.job(*id)).filter(|parent| is_open(parent));
-    let body = |it: &Job| ParentBody { id: it.id.to_string(), r#type: it.spec.kind.clone(), state: it.state.as_str() };
+    let body = |it: &Job| ParentBody {
+        id: it.id.to_string(),
+        r#type: it.spec.kind.clone(),
+        state: it.state.as_str().to_owned(),
+    };
     let detail =
         format!("the job waits for other jobs: {} of {} have not completed", open.clone().count(), parents.len());
     Awaited { listed: open.take(LISTED_MAX).map(|parent| body(parent)).collect(), detail }

@@ -138,7 +138,7 @@ impl<'a> Reasons<'a> {
 
     /// The reason of the check that a held job waits for.
     pub fn of_check(&mut self, job: &Job) -> Option<&'static str> {
-        self.of(crate::jobs::checks::awaited_check(self.state, job)?)
+        self.of(ciro_bodies::checks::awaited_check(self.state, job)?)
     }
 
     fn of_class(&mut self, job: &Job) -> Option<Offer> {

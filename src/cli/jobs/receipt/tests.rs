@@ -9,8 +9,9 @@ use serde_json::{Value, json};
 use super::{Check, check};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ciro_api::receipt::{issue, statement};
+use ciro_api::receipt::issue;
 use ciro_base::wire;
+use ciro_bodies::receipt::statement;
 use ciro_domain::apply::Position;
 use ciro_domain::command::LogEntry;
 use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
@@ -187,7 +188,7 @@ fn forgeries(value: &Value) -> Vec<Value> {
             vec![json!(number.as_f64().unwrap_or_default() + 1.0), json!(number.as_u64().unwrap_or_default() + 1)]
         }
         Value::Bool(truth) => vec![json!(!truth)],
-        _ => vec![json!(1), json!("x")],
+        _ => vec![json!(1), json!("x"), json!({})],
     };
     forged.push(Value::Null);
     forged.retain(|other| other != value);
@@ -325,8 +326,13 @@ fn a_dishonest_issuer_can_change_only_the_known_unsigned_fields() {
     let mut pointers = vec![];
     leaves(&receipt["receipt"], "/receipt", &mut pointers);
     let unseen = |pointer: &&String| {
-        let forged = forgeries(receipt.pointer(pointer).unwrap());
-        forged.into_iter().any(|forged| found_by(&resigned(with(&receipt, pointer, forged))).is_none())
+        let value = receipt.pointer(pointer).unwrap();
+        // Null is read as 0 or false, so it changes nothing there.
+        let is_change = |forged: &Value| !forged.is_null() || (*value != 0 && *value != false);
+        forgeries(value)
+            .into_iter()
+            .filter(is_change)
+            .any(|forged| found_by(&resigned(with(&receipt, pointer, forged))).is_none())
     };
     let general = |pointer: &String| {
         let steps = pointer.trim_start_matches("/receipt/").split('/');

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use ciro_base::clock;
 use ciro_domain::Digest;
-use serde_json::Value;
 
 use super::members::Members;
+use crate::connection::typed::Job;
 use crate::error::Failure;
 use crate::submit::sender::{Item, Sender};
 
@@ -24,11 +24,11 @@ pub(super) struct Keys<'a> {
 impl<'a> Keys<'a> {
     pub fn new(members: &'a Members<'a>, sender: &'a Sender<'a>) -> Self {
         let revision = members.revision.map_or_else(|| clock::uuid().to_string(), |revision| revision.to_string());
-        let seen = members.jobs.iter().filter_map(|job| job["id"].as_str()).collect();
+        let seen = members.jobs.iter().map(|job| job.id.as_str()).collect();
         Self { sender, base: format!("update\n{}\n{revision}", members.tag), seen }
     }
 
-    pub async fn send(&self, item: &Item) -> Result<Value, Failure> {
+    pub async fn send(&self, item: &Item) -> Result<Job, Failure> {
         let (name, mut counter) = (item.label.as_deref().unwrap_or_default(), 0_u64);
         loop {
             let digest = Digest::of(format!("{}\n{counter}\n{name}", self.base).as_bytes());
@@ -38,7 +38,7 @@ impl<'a> Keys<'a> {
                 Err(removed) if removed.has_code("job_forgotten") => None,
                 sent => Some(sent?),
             };
-            if let Some(job) = job.filter(|job| job["id"].as_str().is_some_and(|id| !self.seen.contains(id))) {
+            if let Some(job) = job.filter(|job| !self.seen.contains(job.id.as_str())) {
                 return Ok(job);
             }
             counter += 1;

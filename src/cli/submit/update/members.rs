@@ -4,14 +4,16 @@
 
 use std::collections::BTreeSet;
 
+use ciro_bodies::access::Me;
 use ciro_domain::basics::plural::counted_as;
 use serde_json::{Value, json};
 
-use crate::connection::client::{Call, Client, fresh, job_path};
+use crate::connection::client::{Call, Client};
+use crate::connection::typed::Job;
 use crate::error::Failure;
 use crate::jobs::batch::Lists;
 use crate::jobs::job_list::{Fields, filtered};
-use crate::terminal::output::{cell, say};
+use crate::terminal::output::say;
 
 /// Jobs that one request replaces or cancels.
 const JOBS_MAX: usize = 1_000;
@@ -19,12 +21,12 @@ const JOBS_MAX: usize = 1_000;
 pub(super) struct Members<'a> {
     client: &'a Client,
     pub tag: &'a str,
-    /// The name of the client, or null.
-    own: Value,
+    /// The name of the client.
+    own: Option<String>,
     /// `None` below feature level 7.
     pub revision: Option<u64>,
     /// The present members, and the former ones that can return; the oldest first.
-    pub jobs: Vec<Value>,
+    pub jobs: Vec<Job>,
 }
 
 impl<'a> Members<'a> {
@@ -33,7 +35,7 @@ impl<'a> Members<'a> {
         let lists = Lists::of(client, tag).await?;
         lists.ensure_no_lost_segment(client).await?;
         let revision = lists.revision();
-        let own = client.call(&Call::get("/access/me")).await?.body["client"].take();
+        let own = client.read::<Me>(&Call::get("/access/me")).await?.body.client;
         let members = Self { client, tag, own, revision, jobs: vec![] };
         if revision.is_none() {
             // An older cluster says so here, before any job runs.
@@ -46,13 +48,13 @@ impl<'a> Members<'a> {
             );
         }
         let mut jobs = members.own_jobs("all", fields).await?;
-        jobs.retain(|job| revision.is_some() || job["replaced"] != true);
+        jobs.retain(|job| revision.is_some() || job.replaced != Some(true));
         Ok(Self { jobs, ..members })
     }
 
-    async fn own_jobs(&self, state: &str, fields: Fields) -> Result<Vec<Value>, Failure> {
+    async fn own_jobs(&self, state: &str, fields: Fields) -> Result<Vec<Job>, Failure> {
         let mut jobs = filtered(self.client, ("tag", self.tag), ("state", state), fields).await?;
-        jobs.retain(|job| job["client"] == self.own && job["source"] == "api");
+        jobs.retain(|job| job.client == self.own && job.source == "api");
         Ok(jobs)
     }
 
@@ -69,11 +71,11 @@ impl<'a> Members<'a> {
     pub async fn set(&self, chosen: &[(String, String)], stages: Option<&Value>) -> Result<(), Failure> {
         if self.revision.is_none() {
             let ids: BTreeSet<&str> = chosen.iter().map(|(id, _)| &**id).collect();
-            let others = self.jobs.iter().map(|job| cell(&job["id"])).filter(|id| !ids.contains(&**id));
+            let others = self.jobs.iter().map(Job::id).filter(|id| !ids.contains(&**id));
             return self.change("/jobs/replace", &others.collect::<Vec<_>>()).await;
         }
         let names: BTreeSet<&str> = chosen.iter().map(|(_, name)| &**name).collect();
-        let former: BTreeSet<&str> = self.jobs.iter().filter_map(|job| job["name"].as_str()).collect();
+        let former: BTreeSet<&str> = self.jobs.iter().filter_map(|job| job.name.as_deref()).collect();
         let body = json!({
             "members": Vec::from_iter(chosen.iter().map(|(id, name)| json!({"id": id, "name": name}))),
             "former_names": Vec::from_iter(former.difference(&names)),
@@ -86,9 +88,9 @@ impl<'a> Members<'a> {
     /// A job without a name was not submitted for a file, so an update of files lets it run.
     async fn cancel_former(&self, takes_unnamed: bool) -> Result<(), Failure> {
         let (mut cancelled, mut running) = (vec![], vec![]);
-        for job in self.own_jobs("active", Fields::Used).await?.iter().filter(|job| job["replaced"] == true) {
-            let is_needless = (takes_unnamed || job["name"].is_string()) && !self.is_in_other_batch(job).await?;
-            if is_needless { &mut cancelled } else { &mut running }.push(cell(&job["id"]));
+        for job in self.own_jobs("active", Fields::Used).await?.iter().filter(|job| job.replaced == Some(true)) {
+            let is_needless = (takes_unnamed || job.name.is_some()) && !self.is_in_other_batch(job).await?;
+            if is_needless { &mut cancelled } else { &mut running }.push(job.id());
         }
         if !running.is_empty() {
             say(&format!(
@@ -100,11 +102,8 @@ impl<'a> Members<'a> {
         if cancelled.is_empty() { Ok(()) } else { self.change("/jobs/cancel", &cancelled).await }
     }
 
-    async fn is_in_other_batch(&self, job: &Value) -> Result<bool, Failure> {
-        if job["tags"][1].is_null() {
-            return Ok(false);
-        }
-        Ok(self.client.call(&fresh(&job_path(&cell(&job["id"])))).await?.body["replaced"] != true)
+    async fn is_in_other_batch(&self, job: &Job) -> Result<bool, Failure> {
+        Ok(job.tags.len() > 1 && self.client.job(&job.id).await?.replaced != Some(true))
     }
 
     async fn post(&self, path: &str, body: Value) -> Result<(), Failure> {

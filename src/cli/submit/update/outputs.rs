@@ -2,13 +2,16 @@
 
 use std::cell::RefCell;
 
-use serde_json::Value;
+use ciro_bodies::job::JobBody;
+use ciro_bodies::job_result::OutputRef;
 
 use crate::connection::client::{Call, Client, job_path};
+use crate::connection::typed::Job;
+use crate::error::printable;
 use crate::error::{Failure, Kind};
 use crate::jobs::batch::{first_names, name_of};
 use crate::jobs::{download, large_outputs};
-use crate::terminal::output::{cell, say};
+use crate::terminal::output::say;
 
 pub(super) struct Outputs<'a> {
     client: &'a Client,
@@ -26,12 +29,12 @@ impl<'a> Outputs<'a> {
     /// # Errors
     ///
     /// Also if the cluster cannot tell now whether the output exists.
-    pub async fn keep(&self, job: &Value) -> Result<bool, Failure> {
-        let Some(is_stored) = job["output_stored"].as_bool() else { return Ok(true) };
-        let id = cell(&job["id"]);
+    pub async fn keep(&self, job: &Job) -> Result<bool, Failure> {
+        let Some(is_stored) = job.output_stored else { return Ok(true) };
+        let id = job.id();
         let name = name_of(job).unwrap_or(&id);
         let kept = async {
-            let output = download::read_result(self.client, &id).await?["output_ref"].take();
+            let Some(output) = download::read_result(self.client, &id).await?.body.output_ref else { return Ok(true) };
             if is_stored && self.renew(&output).await? {
                 return Ok(true);
             }
@@ -47,8 +50,8 @@ impl<'a> Outputs<'a> {
     }
 
     /// The question before an upload renews a file that the cluster has safely. Only the bytes of another need room.
-    async fn renew(&self, output: &Value) -> Result<bool, Failure> {
-        let call = Call::post(format!("/files/{}/upload", cell(&output["sha256"]))).query("size", &output["size"]);
+    async fn renew(&self, output: &OutputRef) -> Result<bool, Failure> {
+        let call = Call::post(format!("/files/{}/upload", output.sha256)).query("size", output.size);
         match self.client.call(&call.idempotent().final_on("files_full")).await {
             Err(refused) if refused.has_code("files_full") || refused.has_code("file_too_large") => Ok(false),
             answer => Ok(answer?.body["stored"] == true),
@@ -66,7 +69,7 @@ impl<'a> Outputs<'a> {
     }
 }
 
-fn in_doubt(name: &str, output: &Value, why: Failure) -> Failure {
+fn in_doubt(name: &str, output: &OutputRef, why: Failure) -> Failure {
     if why.kind != Kind::Unreachable {
         return why;
     }
@@ -74,7 +77,7 @@ fn in_doubt(name: &str, output: &Value, why: Failure) -> Failure {
         format!("nothing runs, because the output of {} may still exist: {}", first_names(&[name], 1), why.message);
     Failure::new(why.kind, message).hint(format!(
         "repeat the update when that machine is back. To give up the output instead, run `file remove {}` first",
-        cell(&output["sha256"])
+        printable(&output.sha256)
     ))
 }
 
@@ -82,7 +85,7 @@ fn in_doubt(name: &str, output: &Value, why: Failure) -> Failure {
 pub(super) async fn large_digest(client: &Client, id: &str) -> Result<Option<String>, Failure> {
     match download::read_result(client, id).await {
         Err(none) if ["not_finished", "no_result", "unknown_job"].iter().any(|code| none.has_code(code)) => Ok(None),
-        result => Ok(result?["output_ref"]["sha256"].as_str().map(str::to_owned)),
+        result => Ok(result?.body.output_ref.map(|output| output.sha256)),
     }
 }
 
@@ -90,10 +93,10 @@ pub(super) async fn large_digest(client: &Client, id: &str) -> Result<Option<Str
 pub(super) async fn had_same_input(client: &Client, ids: [&str; 2]) -> Result<bool, Failure> {
     let mut digests = vec![];
     for id in ids {
-        match client.call(&Call::get(job_path(id))).await {
+        match client.read::<JobBody>(&Call::get(job_path(id))).await {
             Err(removed) if removed.has_code("unknown_job") => return Ok(false),
-            job => digests.push(job?.body["input"]["sha256"].take()),
+            job => digests.push(job?.body.input.sha256),
         }
     }
-    Ok(digests[0].is_string() && digests[0] == digests[1])
+    Ok(!digests[0].is_empty() && digests[0] == digests[1])
 }

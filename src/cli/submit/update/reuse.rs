@@ -8,18 +8,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ciro_bodies::batches::Compared;
+use ciro_domain::JobState;
 use futures::{StreamExt, TryStreamExt, stream};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::members::Members;
 use super::outputs::{self, Outputs};
 use super::{Input, is_usable};
 use crate::connection::client::{Call, Client, job_path};
+use crate::connection::typed::Job;
 use crate::error::Failure;
 use crate::jobs::batch::name_of;
 use crate::submit::AT_ONCE;
+use crate::submit::resume::checkpoint_of;
 use crate::submit::sender::Sender;
-use crate::terminal::output::{self, cell};
+use crate::terminal::output::{self};
 
 /// By file name and content.
 type Groups<'a> = BTreeMap<(String, String), Alike<'a>>;
@@ -30,7 +34,7 @@ struct Alike<'a> {
     submission: Value,
     /// Positions among the inputs.
     inputs: Vec<usize>,
-    jobs: Vec<&'a Value>,
+    jobs: Vec<&'a Job>,
     /// Of the jobs that have failed or were cancelled. A job that continues from one is still the work of its input.
     checkpoints: Vec<Value>,
 }
@@ -38,7 +42,7 @@ struct Alike<'a> {
 /// The jobs that can be used for such inputs, and the number of those that lack only their outputs.
 #[derive(Default)]
 struct Fitting {
-    jobs: Vec<Value>,
+    jobs: Vec<Job>,
     without_output: usize,
 }
 
@@ -58,7 +62,7 @@ impl Alike<'_> {
         doubt.filter(|_| fitting.jobs.len() < self.inputs.len()).map_or(Ok(fitting), Err)
     }
 
-    async fn is_done_by(&self, job: &Value, client: &Client) -> Result<bool, Failure> {
+    async fn is_done_by(&self, job: &Job, client: &Client) -> Result<bool, Failure> {
         if fits(job, &self.submission, client).await? {
             return Ok(true);
         }
@@ -111,13 +115,13 @@ async fn group<'a>(
     };
     let mut groups = Groups::new();
     for job in members.jobs.iter().filter(|job| is_usable(job)) {
-        let name = file_name(job["name"].as_str().unwrap_or_default());
+        let name = file_name(job.name.as_deref().unwrap_or_default());
         groups.entry((name, content_of(job))).or_default().jobs.push(job);
     }
-    for job in members.jobs.iter().filter(|job| !is_usable(job) && job["saved"].is_object()) {
-        let name = file_name(job["name"].as_str().unwrap_or_default());
+    for job in members.jobs.iter().filter(|job| !is_usable(job) && job.saved.is_some()) {
+        let name = file_name(job.name.as_deref().unwrap_or_default());
         if let Some(alike) = groups.get_mut(&(name, content_of(job))) {
-            alike.checkpoints.push(json!({"sha256": job["saved"]["sha256"], "size": job["saved"]["size"]}));
+            alike.checkpoints.extend(checkpoint_of(job));
         }
     }
     let names: BTreeSet<String> = groups.keys().map(|(name, _)| name.clone()).collect();
@@ -134,7 +138,8 @@ async fn group<'a>(
     let submissions: Result<Vec<_>, _> = stream::iter(known).map(read).buffered(AT_ONCE).try_collect().await;
     bar.finish_and_clear();
     for (place, submission) in submissions? {
-        if let Some(alike) = groups.get_mut(&(file_name(&inputs[place].name), content_of(&submission))) {
+        let content = submission["input_of"].as_str().or(submission["input"]["sha256"].as_str()).unwrap_or_default();
+        if let Some(alike) = groups.get_mut(&(file_name(&inputs[place].name), content.to_owned())) {
             alike.inputs.push(place);
             alike.submission = submission;
         }
@@ -153,8 +158,8 @@ async fn earlier_parent(
     let Some(parent) = submission["input_of"].as_str().filter(is_new) else { return Ok(None) };
     let Some(digest) = outputs::large_digest(client, parent).await? else { return Ok(None) };
     let named = groups.range((name.clone(), String::new())..).take_while(|((other, _), _)| *other == name);
-    for job in named.flat_map(|(_, alike)| &alike.jobs).filter(|job| job["input"]["sha256"] == *digest) {
-        if let Some(earlier) = job["input_of"].as_str()
+    for job in named.flat_map(|(_, alike)| &alike.jobs).filter(|job| job.input.sha256 == digest) {
+        if let Some(earlier) = &job.input_of
             && outputs::had_same_input(client, [earlier, parent]).await?
         {
             return Ok(Some(earlier.to_owned()));
@@ -163,35 +168,35 @@ async fn earlier_parent(
     Ok(None)
 }
 
-/// The parent or the digest of the input of a job, or of a submission.
-fn content_of(job: &Value) -> String {
-    cell(if job["input_of"].is_null() { &job["input"]["sha256"] } else { &job["input_of"] })
+/// The parent or the digest of the input of a job.
+fn content_of(job: &Job) -> String {
+    job.input_of.as_ref().unwrap_or(&job.input.sha256).clone()
 }
 
-async fn fits(job: &Value, submission: &Value, client: &Client) -> Result<bool, Failure> {
-    let call = Call::post(format!("{}/compare", job_path(&cell(&job["id"])))).body(submission.clone());
-    let answer = match client.call(&call.idempotent()).await {
+async fn fits(job: &Job, submission: &Value, client: &Client) -> Result<bool, Failure> {
+    let call = Call::post(format!("{}/compare", job_path(&job.id))).body(submission.clone());
+    let answer: Compared = match client.read_whole(&call.idempotent()).await {
         // Retention has removed it since it was listed.
         Err(removed) if removed.has_code("unknown_job") => return Ok(false),
-        answer => answer?.body,
+        answer => answer?,
     };
     // Nodes of version 0.5.0 tell only whether everything is equal.
-    let of_output = answer["same_output"].as_bool().filter(|fits| *fits || job["state"] == "completed");
-    Ok(of_output.unwrap_or(answer["same"] == true))
+    let of_output = answer.same_output.filter(|fits| *fits || job.state == JobState::Completed);
+    Ok(of_output.unwrap_or(answer.same))
 }
 
 /// An input prefers a job with its whole name. Then it prefers a completed job, a member, and a newer job.
-fn assign(inputs: &mut [Input], places: &[usize], mut jobs: Vec<Value>) {
-    jobs.sort_by_key(|job| (job["state"] == "completed", job["replaced"] != true));
-    let mut by_name = BTreeMap::<String, Vec<Value>>::new();
+fn assign(inputs: &mut [Input], places: &[usize], mut jobs: Vec<Job>) {
+    jobs.sort_by_key(|job| (job.state == JobState::Completed, job.replaced != Some(true)));
+    let mut by_name = BTreeMap::<String, Vec<Job>>::new();
     for job in jobs {
         by_name.entry(name_of(&job).unwrap_or_default().to_owned()).or_default().push(job);
     }
     for input in places {
         inputs[*input].reused = by_name.get_mut(&inputs[*input].name).and_then(Vec::pop);
     }
-    let mut others: Vec<Value> = by_name.into_values().flatten().collect();
-    others.sort_by_key(|job| (job["state"] == "completed", job["replaced"] != true));
+    let mut others: Vec<Job> = by_name.into_values().flatten().collect();
+    others.sort_by_key(|job| (job.state == JobState::Completed, job.replaced != Some(true)));
     for input in places {
         inputs[*input].reused = inputs[*input].reused.take().or_else(|| others.pop());
     }

@@ -32,7 +32,7 @@ from .earlier import Item
 from .job_options import COMMAND, IMAGE, context_now, job_options_of, names_by_path, platform_of, settings_of
 from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
-from .options import FunctionOptions, has_one_log, is_checked, price_within, saves
+from .options import FunctionOptions, has_one_log, is_checked, is_compared, price_within, saves
 from .outages import Outages
 from .packages import bundle, choice, gpus
 from .repeats import Mark
@@ -182,7 +182,7 @@ class Launcher:
         try:
             return await self._submit(work, own, key, before)
         except ApiError as error:
-            if "image" not in work.options and "@sha256:DIGEST" in str(error):
+            if error.field == "image" and "image" not in work.options and is_compared(work.options):
                 raise CiroError(error.code, "results can be compared only if the image has a digest", _PIN) from None
             if error.code != "unknown_file":
                 raise

@@ -1,34 +1,34 @@
 //! A job's requirements, as the API shows them.
 
 use ciro_domain::{JobSpec, WorkerId};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::json_format;
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = Requirements)]
 pub struct RequirementsBody {
-    min_cpu_cores: u32,
-    min_ram_gb: f64,
-    min_gpu_memory_gb: f64,
-    required_frameworks: Vec<String>,
-    preferred_regions: Vec<String>,
-    max_network_latency_ms: u32,
-    max_worker_load: f64,
-    min_reputation: u32,
+    pub min_cpu_cores: u32,
+    pub min_ram_gb: f64,
+    pub min_gpu_memory_gb: f64,
+    pub required_frameworks: Vec<String>,
+    pub preferred_regions: Vec<String>,
+    pub max_network_latency_ms: u32,
+    pub max_worker_load: f64,
+    pub min_reputation: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    workers: Option<WorkersBody>,
+    pub workers: Option<WorkersBody>,
 }
 
 /// The workers that may run the job. An empty `only` allows any.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = WorkerChoice)]
-struct WorkersBody {
-    trusted: bool,
-    only: Vec<String>,
-    except: Vec<String>,
+pub struct WorkersBody {
+    pub trusted: bool,
+    pub only: Vec<String>,
+    pub except: Vec<String>,
 }
 
 impl RequirementsBody {

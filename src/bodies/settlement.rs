@@ -7,51 +7,51 @@ use ciro_domain::basics::felt::Felt;
 use ciro_domain::money::chain::{Block, Confirmation, Settlement, SettlementTerms, Stage, StageTransaction};
 use ciro_domain::{Job, State};
 use ciro_submission::settlement::{confirmation_name, policy_name};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = Settlement)]
 pub struct SettlementBody {
     /// none if the job is not settled on chain; then all other fields are missing.
     #[schema(pattern = "^(none|settle_later|register_before_distribution)$")]
-    policy: &'static str,
+    pub policy: String,
     /// The confirmation that a transaction needs before its stage counts.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, pattern = "^(preconfirmed|accepted_l2|accepted_l1)$")]
-    confirmation: Option<&'static str>,
+    pub confirmation: Option<String>,
     /// The current stage: waiting, registered, assigned, settled (result and payment) or refunded. parked: settlement
     /// waits for an operator's decision.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, pattern = "^(waiting|registered|assigned|settled|refunded|parked)$")]
-    state: Option<&'static str>,
+    pub state: Option<String>,
     /// The job's id in the contract.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    chain_job: Option<String>,
+    pub chain_job: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    registered: Option<LinkBody>,
+    pub registered: Option<LinkBody>,
     /// In chronological order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    assigned: Vec<LinkBody>,
+    pub assigned: Vec<LinkBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    settled: Option<LinkBody>,
+    pub settled: Option<LinkBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    refunded: Option<LinkBody>,
+    pub refunded: Option<LinkBody>,
     /// Ids of the job's entries in /blockchain/dead-letter-queue.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    parked: Vec<String>,
+    pub parked: Vec<String>,
     /// The amount paid so far according to the contract's events, in the smallest unit of the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    paid: Option<String>,
+    pub paid: Option<String>,
 }
 
 /// The transaction of a stage.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = SettlementLink)]
 pub struct LinkBody {
     pub transaction_hash: String,
@@ -61,7 +61,7 @@ pub struct LinkBody {
     pub block_hash: Option<String>,
     /// The confirmation that the transaction has reached; null if it is not known to be in a block.
     #[schema(pattern = "^(preconfirmed|accepted_l2|accepted_l1)$")]
-    pub confirmation: Option<&'static str>,
+    pub confirmation: Option<String>,
     /// Index of the log entry that prepared the transaction.
     pub log_index: u64,
 }
@@ -74,7 +74,7 @@ impl LinkBody {
             nonce: link.nonce,
             block: link.block.map(|_| number),
             block_hash: link.block.map(|_| hash.to_string()),
-            confirmation: link.confirmation.map(confirmation_name),
+            confirmation: link.confirmation.map(confirmation_name).map(str::to_owned),
             log_index: link.index,
         }
     }
@@ -87,7 +87,7 @@ impl SettlementBody {
         let nothing = Settlement::default();
         let settlement = state.chain().settlement(job.id).map_or(&nothing, |settlement| settlement);
         let links = |stage| settlement.links.iter().filter(move |link| link.stage == stage).map(LinkBody::of);
-        body.state = Some(stage_of(settlement, terms));
+        body.state = Some(stage_of(settlement, terms).to_owned());
         body.chain_job = settlement.chain_job.map(|id| id.to_string());
         body.registered = links(Stage::Register).next_back();
         body.assigned = links(Stage::Assign).collect();
@@ -100,8 +100,8 @@ impl SettlementBody {
 
     fn empty(terms: Option<SettlementTerms>) -> Self {
         Self {
-            policy: policy_name(terms),
-            confirmation: terms.map(|terms| confirmation_name(terms.confirmation)),
+            policy: policy_name(terms).to_owned(),
+            confirmation: terms.map(|terms| confirmation_name(terms.confirmation)).map(str::to_owned),
             state: None,
             chain_job: None,
             registered: None,
@@ -131,35 +131,35 @@ pub fn stage_of(settlement: &Settlement, terms: SettlementTerms) -> &'static str
 }
 
 /// The settlement in a receipt.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = ReceiptSettlement)]
 pub struct ReceiptSettlement {
-    policy: &'static str,
-    confirmation: &'static str,
-    state: &'static str,
+    pub policy: String,
+    pub confirmation: String,
+    pub state: String,
     /// The chain and the contract; null until a leader of this cluster has connected to one.
-    chain_id: Option<String>,
-    contract_address: Option<String>,
+    pub chain_id: Option<String>,
+    pub contract_address: Option<String>,
     /// The job's id in the contract.
-    chain_job: Option<String>,
+    pub chain_job: Option<String>,
     /// In the order of the log.
-    transactions: Vec<StageBody>,
+    pub transactions: Vec<StageBody>,
     /// The amount paid so far according to the contract's events, in the smallest unit of the token.
-    paid: String,
+    pub paid: String,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = SettlementStage)]
 pub struct StageBody {
     #[schema(pattern = "^(register|assign|settle|refund)$")]
-    pub stage: &'static str,
+    pub stage: String,
     #[serde(flatten)]
     pub link: LinkBody,
 }
 
 impl StageBody {
     pub fn of(link: &StageTransaction) -> Self {
-        Self { stage: link.stage.as_str(), link: LinkBody::of(link) }
+        Self { stage: link.stage.as_str().to_owned(), link: LinkBody::of(link) }
     }
 }
 
@@ -171,9 +171,9 @@ impl ReceiptSettlement {
         let chain = state.chain();
         let settlement = chain.settlement(job.id).map_or(&nothing, |settlement| settlement);
         Some(Self {
-            policy: policy_name(Some(terms)),
-            confirmation: confirmation_name(terms.confirmation),
-            state: stage_of(settlement, terms),
+            policy: policy_name(Some(terms)).to_owned(),
+            confirmation: confirmation_name(terms.confirmation).to_owned(),
+            state: stage_of(settlement, terms).to_owned(),
             chain_id: chain.target().map(|target| chain_name(target.chain_id)),
             contract_address: chain.target().map(|target| target.contract.to_string()),
             chain_job: settlement.chain_job.map(|id| id.to_string()),

@@ -9,25 +9,24 @@ use ciro_domain::state::archive::Archived;
 use ciro_domain::{JobState, State, WorkerId};
 use ciro_submission::RunDto;
 use ciro_submission::escalation::EscalationBody;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::bill::{self, ShareBody};
 use super::callback::CallbackBody;
 use super::checkpoints;
 use super::checks::CheckBody;
-use super::error_body::ErrorBody;
 use super::inputs::{self, AttachmentBody};
 use super::inputs::{InputBody, RetryBody};
+use super::job_error::ErrorBody;
 use super::membership::MemberBody;
 use super::requirements::RequirementsBody;
 use super::runs::RunBody;
-use crate::access::Authorized;
 use crate::award::WeightsBody;
-use crate::json_format;
 use crate::settlement::SettlementBody;
+use crate::{StateName, json_format};
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = Job)]
 pub struct JobBody {
     #[schema(format = "uuid")]
@@ -35,245 +34,251 @@ pub struct JobBody {
     /// In lists: why a pending job waits, as the `reason` of its explanation.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    pub reason: Option<&'static str>,
+    pub reason: Option<String>,
     /// In lists, with the reason awaits_check: why that check waits, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    pub check_reason: Option<&'static str>,
-    r#type: String,
+    pub check_reason: Option<String>,
+    pub r#type: String,
     /// The client's label for the job.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    name: Option<String>,
-    #[schema(pattern = "^(pending|assigned|running|completed|failed|cancelled)$")]
-    pub(super) state: &'static str,
+    pub name: Option<String>,
+    #[schema(value_type = String, pattern = "^(pending|assigned|running|completed|failed|cancelled)$")]
+    pub state: StateName,
     #[schema(minimum = 1, maximum = 10)]
-    priority: u8,
+    pub priority: u8,
     /// Number of the newest attempt; 0 before the first award.
-    pub(super) attempt: u32,
-    pub(super) max_attempts: u32,
+    pub attempt: u32,
+    pub max_attempts: u32,
     /// Number of failed runs. The job fails at `max_attempts` times `redundancy`. A voting round without a majority
     /// counts as `redundancy` failures.
-    failures: u32,
+    pub failures: u32,
     /// The worker that runs the job or ran it last. With redundancy, this field, `assigned_at` and `started_at`
     /// describe the run whose result counts, or the newest active run; `runs` lists all.
-    pub(super) worker_id: Option<String>,
+    pub worker_id: Option<String>,
     /// The owner's label for that worker, which need not be unique.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    worker_name: Option<String>,
+    pub worker_name: Option<String>,
     /// Whether that worker was trusted during its run, as were those of the job's checkpoints and of its parents' outputs.
-    worker_trusted: bool,
+    pub worker_trusted: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    check: Option<CheckBody>,
+    pub check: Option<CheckBody>,
     /// The job whose result this one checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    check_of: Option<String>,
+    pub check_of: Option<String>,
     /// Only if the job has left all its batches. In a list with `tag`: if it has left that batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    replaced: Option<bool>,
+    pub replaced: Option<bool>,
     /// Only in a list with `tag`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    in_batch: Option<MemberBody>,
+    pub in_batch: Option<MemberBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    map: Option<String>,
+    pub map: Option<String>,
     /// Only if calls of a Python function have failed in this completed job: their number, as its worker reports it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    raised_calls: Option<u32>,
+    pub raised_calls: Option<u32>,
     /// Price of the award, in the smallest unit of the token. With redundancy, the sum over the workers; after
     /// completion, only of those whose result is the job's, because the others are not paid.
-    price: Option<String>,
+    pub price: Option<String>,
     /// The part of `price` that a completed job pays only for the time used. The rest is fixed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    hourly_part: Option<String>,
+    pub hourly_part: Option<String>,
     /// The amount that is due to the job's workers. Null until the job has ended.
-    owed: Option<String>,
+    pub owed: Option<String>,
     /// With redundancy or checkpoints: the part of `owed` for each worker.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    shares: Option<Vec<ShareBody>>,
+    pub shares: Option<Vec<ShareBody>>,
     /// Only while a job with checkpoints has not ended, and if it owes something for earlier attempts.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    earlier_attempts_owed: Option<String>,
+    pub earlier_attempts_owed: Option<String>,
     /// Whether the job pays for the time used, also if it is cancelled or fails by itself.
-    metered: bool,
+    pub metered: bool,
     /// Whether its client's balance pays for the job.
-    prepaid: bool,
+    pub prepaid: bool,
     /// The time that the job pays for, once it has ended, if it is metered or has an `hourly_part`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    used_ms: Option<u64>,
+    pub used_ms: Option<u64>,
     /// Only if the job has paid hourly prices for its whole timeout, and used at most a tenth of it: that timeout.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    paid_for_ms: Option<u64>,
+    pub paid_for_ms: Option<u64>,
     /// Only for a small bill that was rounded up: that part of `owed`, such as 0.997.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    rounding: Option<f64>,
-    max_price: Option<String>,
+    pub rounding: Option<f64>,
+    pub max_price: Option<String>,
     /// Only if the client has set it. 0 means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    max_price_factor: Option<f64>,
+    pub max_price_factor: Option<f64>,
     /// How the offered price rises to `max_price` while the job waits.
-    price_escalation: Option<EscalationBody>,
+    pub price_escalation: Option<EscalationBody>,
     #[schema(format = DateTime)]
-    pub(super) lease_until: Option<String>,
+    pub lease_until: Option<String>,
     #[schema(format = DateTime)]
-    submitted_at: String,
+    pub submitted_at: String,
     /// Since when the job waits in the queue: its submission, the end of the jobs in `after`, or its last retry.
     #[schema(format = DateTime)]
-    queued_at: String,
+    pub queued_at: String,
     #[schema(format = DateTime)]
-    assigned_at: Option<String>,
+    pub assigned_at: Option<String>,
     #[schema(format = DateTime)]
-    started_at: Option<String>,
+    pub started_at: Option<String>,
     #[schema(format = DateTime)]
-    finished_at: Option<String>,
+    pub finished_at: Option<String>,
     /// When a pending job is offered to workers again.
     #[schema(format = DateTime)]
-    pub(super) next_attempt_at: Option<String>,
+    pub next_attempt_at: Option<String>,
     #[schema(format = DateTime)]
-    deadline: Option<String>,
-    timeout_secs: u32,
+    pub deadline: Option<String>,
+    pub timeout_secs: u32,
     /// Only if the client has set it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    disconnect_grace_secs: Option<u32>,
+    pub disconnect_grace_secs: Option<u32>,
     /// Why the job or its last attempt failed.
-    pub(super) error: Option<ErrorBody>,
-    input: InputBody,
+    pub error: Option<ErrorBody>,
+    pub input: InputBody,
     /// The jobs that must complete first, also those whose outputs the job gets.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    after: Option<Vec<String>>,
+    pub after: Option<Vec<String>>,
     /// The job whose output is the input. Until that has completed, `input` has the size 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, format = "uuid")]
-    input_of: Option<String>,
+    pub input_of: Option<String>,
     /// Present if the job waits only for the end of the jobs in `after`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    allow_failed_parents: Option<bool>,
+    pub allow_failed_parents: Option<bool>,
     /// Uploaded files, and the outputs of earlier jobs once all of those have completed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    files: Option<Vec<AttachmentBody>>,
+    pub files: Option<Vec<AttachmentBody>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    shared: Option<Vec<AttachmentBody>>,
+    pub shared: Option<Vec<AttachmentBody>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    save_every_secs: Option<u32>,
+    pub save_every_secs: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    save_grace_secs: Option<u32>,
+    pub save_grace_secs: Option<u32>,
     /// Present if no attempt follows once the job has a checkpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    resumable: Option<bool>,
+    pub resumable: Option<bool>,
     /// Present if the job may pass its client's limit, and gives way to the jobs of others.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    preemptible: Option<bool>,
+    pub preemptible: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    run: Option<RunDto>,
+    pub run: Option<RunDto>,
     /// `allowed` or `required`. Absent if the job cannot be entered.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    ssh: Option<&'static str>,
+    pub ssh: Option<String>,
     /// For a run that has ended: when the cluster removes its files. Absent if they are in the job itself, or gone.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, format = DateTime)]
-    files_expire_at: Option<String>,
+    pub files_expire_at: Option<String>,
     /// With `files_expire_at`: whether the job's client has downloaded all of them in one response.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    files_fetched: Option<bool>,
+    pub files_fetched: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    keep_warm_secs: Option<u32>,
+    pub keep_warm_secs: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    model: Option<String>,
+    pub model: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    tokens: Option<bill::TokensBody>,
+    pub tokens: Option<bill::TokensBody>,
     /// The checkpoint that the job continues from.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    saved: Option<checkpoints::CheckpointBody>,
+    pub saved: Option<checkpoints::CheckpointBody>,
     /// The checkpoints that attempts have failed to start from, newest first. They stay until their room is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    given_up: Option<Vec<checkpoints::CheckpointBody>>,
+    pub given_up: Option<Vec<checkpoints::CheckpointBody>>,
     /// Only if the last save has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    save_failure: Option<checkpoints::FailureBody>,
+    pub save_failure: Option<checkpoints::FailureBody>,
     /// As sentences: `save_failure`, `given_up`, and the files that a used checkpoint lacked.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    checkpoint_warnings: Option<Vec<String>>,
+    pub checkpoint_warnings: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    env: Option<BTreeMap<String, String>>,
+    pub env: Option<BTreeMap<String, String>>,
     /// Their values are never shown.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    secret_names: Option<Vec<String>>,
+    pub secret_names: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    container: Option<inputs::ContainerBody>,
+    pub container: Option<inputs::ContainerBody>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    resources: Option<inputs::ResourcesBody>,
-    requirements: RequirementsBody,
+    pub resources: Option<inputs::ResourcesBody>,
+    pub requirements: RequirementsBody,
     /// How bids are compared.
     #[schema(pattern = "^(balanced|best_match|lowest_cost|fastest_response|highest_reputation)$")]
-    policy: &'static str,
+    pub policy: String,
     /// Weights that replace those of the policy.
-    weights: Option<WeightsBody>,
-    retry: RetryBody,
-    redundancy: u8,
-    tags: Vec<String>,
+    pub weights: Option<WeightsBody>,
+    pub retry: RetryBody,
+    pub redundancy: u8,
+    pub tags: Vec<String>,
     /// The client whose token submitted the job. Null without a token, and when all its tokens are forgotten.
-    client: Option<String>,
-    client_address: Option<String>,
+    pub client: Option<String>,
+    pub client_address: Option<String>,
     /// With redundancy: the runs of the current voting round.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    runs: Option<Vec<RunBody>>,
+    pub runs: Option<Vec<RunBody>>,
     /// Log index at which the job was accepted.
-    submitted_index: u64,
+    pub submitted_index: u64,
     #[schema(pattern = "^(api|kafka|chain)$")]
-    source: &'static str,
+    pub source: String,
     /// Whether a pending job is not offered to workers until its registration on chain is confirmed.
-    awaits_chain: bool,
-    settlement: SettlementBody,
+    pub awaits_chain: bool,
+    pub settlement: SettlementBody,
     /// Status of the callback to the client; null without a `callback_url`.
     pub callback: Option<CallbackBody>,
     /// Only for a completed job with a large output. False: only its worker has the output.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    output_stored: Option<bool>,
+    pub output_stored: Option<bool>,
     /// history: the nodes have removed the job. It has no result and no callback any more, and texts only if the
     /// history keeps them.
     #[schema(pattern = "^(nodes|history)$")]
-    kept_by: &'static str,
+    pub kept_by: String,
     /// The input's URL with its query, and how the job was submitted: see [`Self::for_caller`].
     #[serde(skip)]
     whole_uri: Option<(String, Source)>,
+}
+
+/// The caller that gets a job.
+pub trait Viewer {
+    /// Whether the caller may see the credentials in a job that was submitted so: its client and administrators may.
+    fn sees_credentials(&self, source: Source) -> bool;
 }
 
 /// When an attempt ran and on which worker, as far as the job still records it.
@@ -322,7 +327,7 @@ impl JobBody {
         let (run, files) = (Run::of(job), state.files_of_run(job));
         Self {
             id: job.id.to_string(),
-            state: job.state.as_str(),
+            state: job.state.into(),
             attempt: job.attempt,
             failures: job.failures,
             worker_id: run.worker.map(|worker| worker.to_string()),
@@ -360,12 +365,12 @@ impl JobBody {
             tokens: bill::TokensBody::of_job(job),
             client: client_name(state, job.source).map(str::to_owned),
             submitted_index: job.submitted_index,
-            source: source(job.source),
+            source: source(job.source).to_owned(),
             awaits_chain: job.state == JobState::Pending && job.awaits_chain,
             settlement: SettlementBody::of(state, job),
             callback: CallbackBody::of(job),
             output_stored: is_output_stored(state, job),
-            kept_by: "nodes",
+            kept_by: "nodes".to_owned(),
             whole_uri: job.spec.input.uri.as_deref().map(|uri| (uri.to_owned(), job.source)),
             ..Self::of_spec(&job.spec)
         }
@@ -394,7 +399,7 @@ impl JobBody {
             resumable: (!spec.is_resumable()).then_some(false),
             preemptible: spec.is_preemptible().then_some(true),
             run: spec.run_labels().map(RunDto::of),
-            ssh: spec.ssh().map(ciro_domain::jobs::ssh::Ssh::as_str),
+            ssh: spec.ssh().map(ciro_domain::jobs::ssh::Ssh::as_str).map(str::to_owned),
             keep_warm_secs: spec.keep_warm_secs(),
             model: spec.model().map(|request| request.name.clone()),
             env: spec.env().cloned(),
@@ -402,7 +407,7 @@ impl JobBody {
             container: inputs::container(spec),
             resources: inputs::resources(spec),
             requirements: RequirementsBody::of(spec),
-            policy: spec.policy.as_str(),
+            policy: spec.policy.as_str().to_owned(),
             weights: spec.weights.map(WeightsBody::of),
             input_of: spec.input_parent().map(|parent| parent.to_string()),
             allow_failed_parents: spec.allows_failed_parents().then_some(true),
@@ -424,7 +429,7 @@ impl JobBody {
 
     /// Adds what only some callers may see.
     #[must_use]
-    pub fn for_caller(mut self, caller: &Authorized) -> Self {
+    pub fn for_caller(mut self, caller: &impl Viewer) -> Self {
         if let Some((uri, _)) = self.whole_uri.take().filter(|(_, source)| caller.sees_credentials(*source)) {
             self.input.uri = Some(uri);
         }
@@ -439,7 +444,7 @@ impl JobBody {
 
     #[must_use]
     pub fn old_if(self, is_old: bool) -> Self {
-        if is_old { Self { kept_by: "history", ..self } } else { self }
+        if is_old { Self { kept_by: "history".to_owned(), ..self } } else { self }
     }
 }
 
@@ -458,7 +463,7 @@ fn is_output_stored(state: &State, job: &Job) -> Option<bool> {
     has_large_output.then(|| state.stored_output(job).is_some())
 }
 
-pub(super) fn client_name(state: &State, source: Source) -> Option<&str> {
+pub fn client_name(state: &State, source: Source) -> Option<&str> {
     if let Source::Client(client) = source { state.access().client_name(client) } else { None }
 }
 
@@ -471,7 +476,7 @@ fn source(source: Source) -> &'static str {
 }
 
 /// A page of jobs.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct JobList {
     pub jobs: Vec<JobBody>,
     pub next_cursor: Option<String>,
@@ -480,7 +485,7 @@ pub struct JobList {
 
 impl JobList {
     #[must_use]
-    pub fn for_caller(self, caller: &Authorized) -> Self {
+    pub fn for_caller(self, caller: &impl Viewer) -> Self {
         Self { jobs: self.jobs.into_iter().map(|job| job.for_caller(caller)).collect(), ..self }
     }
 }

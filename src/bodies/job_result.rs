@@ -2,74 +2,74 @@
 
 use ciro_domain::State;
 use ciro_domain::jobs::job::{Job, Outcome};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::bill;
 use crate::json_format;
 
 /// The result of a completed job.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = JobResult)]
 pub struct ResultBody {
     #[schema(format = "uuid")]
-    job_id: String,
-    attempt: u32,
-    worker_id: String,
+    pub job_id: String,
+    pub attempt: u32,
+    pub worker_id: String,
     /// The output in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, content_encoding = "base64")]
-    output: Option<String>,
+    pub output: Option<String>,
     /// In place of `output` if that is large. GET /jobs/{id}/output downloads it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    output_ref: Option<OutputRef>,
-    output_sha256: String,
-    exit_code: i32,
-    duration_ms: u64,
+    pub output_ref: Option<OutputRef>,
+    pub output_sha256: String,
+    pub exit_code: i32,
+    pub duration_ms: u64,
     /// The worker's ed25519 signature in base64.
     #[schema(content_encoding = "base64")]
-    signature: String,
+    pub signature: String,
     /// The worker's ed25519 key in base64.
     #[schema(content_encoding = "base64")]
-    worker_public_key: String,
+    pub worker_public_key: String,
     /// Of a checked job: passed, trusted, or unchecked if its batch was not repeatable.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    check_state: Option<&'static str>,
+    pub check_state: Option<String>,
     /// As in the job: its timeout, if it has paid hourly prices for all of it, and used at most a tenth.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    paid_for_ms: Option<u64>,
+    pub paid_for_ms: Option<u64>,
     /// As in the job, unless it is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    owed: Option<String>,
+    pub owed: Option<String>,
     /// As in the job: the part of a small `owed` that comes from rounding up.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    rounding: Option<f64>,
+    pub rounding: Option<f64>,
     /// Only if a stranger has billed the job by time.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    billed_by_stranger: Option<bill::ExposureBody>,
+    pub billed_by_stranger: Option<bill::ExposureBody>,
     /// As sentences: the files that a used checkpoint lacked, and whether the last one has more than this result.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    checkpoint_warnings: Option<Vec<String>>,
+    pub checkpoint_warnings: Option<Vec<String>>,
     /// Only if the worker says that the Python calls of this attempt have printed nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    log_is_empty: Option<bool>,
+    pub log_is_empty: Option<bool>,
 }
 
-#[derive(Serialize, ToSchema)]
-struct OutputRef {
-    sha256: String,
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct OutputRef {
+    pub sha256: String,
     /// In bytes.
-    size: u64,
+    pub size: u64,
     /// False: only the worker has it, because its time is over or the store had no room.
-    stored: bool,
+    pub stored: bool,
 }
 
 impl ResultBody {
@@ -84,7 +84,7 @@ impl ResultBody {
             job_id: job.id.to_string(),
             attempt: outcome.attempt,
             worker_id: outcome.worker.to_string(),
-            check_state: job.check_state(),
+            check_state: job.check_state().map(str::to_owned),
             paid_for_ms: bill::paid_for_ms(state, job),
             owed: job.total_owed().filter(|owed| owed.0 > 0).map(|owed| owed.to_string()),
             rounding: bill::rounding(state, job),

@@ -2,54 +2,54 @@
 
 use ciro_domain::Job;
 use ciro_domain::jobs::checkpoints::Checkpoint;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::json_format;
 
 /// A tar archive that the job's client gets with GET /files/{sha256}. No worker has signed it.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Checkpoint)]
 pub struct CheckpointBody {
-    sha256: String,
-    size: u64,
+    pub sha256: String,
+    pub size: u64,
     /// 0 for the job's `resume_from`.
-    attempt: u32,
+    pub attempt: u32,
     #[schema(format = DateTime)]
-    saved_at: String,
+    pub saved_at: String,
     /// The files that it lacks or has in an earlier version, as text.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    left_out: Option<String>,
+    pub left_out: Option<String>,
     /// Present if it has the files of a program that has succeeded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    r#final: Option<bool>,
+    pub r#final: Option<bool>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = SaveFailure)]
 pub struct FailureBody {
-    attempt: u32,
+    pub attempt: u32,
     #[schema(format = DateTime)]
-    at: String,
+    pub at: String,
     /// The cause, and what helps.
-    detail: String,
+    pub detail: String,
     /// Present if it was the last save of a run's attempt. Neither the checkpoint nor a result has all its files then.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    last: Option<bool>,
+    pub last: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    kept: Option<KeptBody>,
+    pub kept: Option<KeptBody>,
 }
 
 /// The archive of the failed save. Its worker has it, and the job's client gets it with GET /jobs/{id}/kept.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = KeptSave)]
-struct KeptBody {
-    sha256: String,
-    size: u64,
+pub struct KeptBody {
+    pub sha256: String,
+    pub size: u64,
 }
 
 impl CheckpointBody {

@@ -2,33 +2,33 @@
 
 use ciro_domain::Timestamp;
 use ciro_domain::jobs::job::{Cause, Job, JobState, Transition};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::jobs::error_body::ErrorBody;
+use crate::job_error::ErrorBody;
 use crate::json_format;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Attempt)]
 pub struct AttemptBody {
-    attempt: u32,
-    worker_id: Option<String>,
+    pub attempt: u32,
+    pub worker_id: Option<String>,
     #[schema(format = DateTime)]
-    awarded_at: Option<String>,
+    pub awarded_at: Option<String>,
     #[schema(format = DateTime)]
-    started_at: Option<String>,
+    pub started_at: Option<String>,
     #[schema(format = DateTime)]
-    ended_at: Option<String>,
+    pub ended_at: Option<String>,
     /// assigned or running while the attempt is active. Then how it ended: completed, failed, declined, lease_expired,
     /// worker_lost, deadline_passed or cancelled. With redundancy also voted, except for the run whose vote decided.
     /// With a check also held and rejected.
     #[schema(
         pattern = "^(assigned|running|completed|voted|held|rejected|failed|declined|lease_expired|worker_lost|deadline_passed|cancelled)$"
     )]
-    outcome: &'static str,
+    pub outcome: String,
     /// The error of the attempt that failed last, unless something else went wrong since. Errors of earlier attempts
     /// are not stored.
-    error: Option<ErrorBody>,
+    pub error: Option<ErrorBody>,
 }
 
 /// Attempts that the history still has, oldest first.
@@ -85,7 +85,7 @@ impl AttemptBody {
             awarded_at: None,
             started_at: None,
             ended_at: None,
-            outcome: JobState::Assigned.as_str(),
+            outcome: JobState::Assigned.as_str().to_owned(),
             error: None,
         };
         body.take(line);
@@ -101,7 +101,7 @@ impl AttemptBody {
             Cause::Awarded => return self.awarded_at = Some(at),
             Cause::Started => {
                 // A worker that returns to its attempt causes this line too, so the end is cleared.
-                (self.outcome, self.ended_at) = (JobState::Running.as_str(), None);
+                (self.outcome, self.ended_at) = (JobState::Running.as_str().to_owned(), None);
                 self.started_at.get_or_insert(at);
                 return;
             }
@@ -118,10 +118,10 @@ impl AttemptBody {
             Cause::Submitted | Cause::Reopened | Cause::NoQuorum => return,
         };
         // The run ended with its vote. Whether the vote decided the job is only known from a later line.
-        if matches!(self.outcome, "voted" | "held")
+        if matches!(self.outcome.as_str(), "voted" | "held")
             && matches!(line.cause, Cause::Completed | Cause::Failed | Cause::Rejected)
         {
-            self.outcome = outcome;
+            self.outcome = outcome.to_owned();
         }
         self.end(outcome, line.at);
     }
@@ -129,7 +129,7 @@ impl AttemptBody {
     /// Ignores what follows the end of an attempt, such as a cancellation of the job.
     fn end(&mut self, outcome: &'static str, at: Timestamp) {
         if self.ended_at.is_none() {
-            self.outcome = outcome;
+            self.outcome = outcome.to_owned();
             self.ended_at = Some(json_format::time(at));
         }
     }
@@ -139,10 +139,9 @@ impl AttemptBody {
 mod tests {
     use ciro_domain::jobs::job::{JobError, Source};
     use ciro_domain::{Digest, JobId};
-    use ciro_submission::Submission;
+    use ciro_submission::{Submission, decode};
 
     use super::*;
-    use crate::decode;
 
     /// A job with this history, one line per second.
     fn job(state: JobState, lines: &[(Cause, u32, JobState)]) -> Job {
@@ -173,13 +172,13 @@ mod tests {
         }
     }
 
-    fn told(job: &Job) -> Vec<(&'static str, Option<String>, bool)> {
+    fn told(job: &Job) -> Vec<(String, Option<String>, bool)> {
         let second = |time: String| time["1970-01-01T00:00:".len()..][..2].to_owned();
         of(job).into_iter().map(|a| (a.outcome, a.ended_at.map(second), a.error.is_some())).collect()
     }
 
-    fn is(outcome: &'static str, ended: &str, error: bool) -> (&'static str, Option<String>, bool) {
-        (outcome, Some(ended.to_owned()), error)
+    fn is(outcome: &str, ended: &str, error: bool) -> (String, Option<String>, bool) {
+        (outcome.to_owned(), Some(ended.to_owned()), error)
     }
 
     #[test]
@@ -211,7 +210,7 @@ mod tests {
             (Cause::NoQuorum, 2, Pending),
             (Cause::Awarded, 3, Assigned),
         ];
-        let ends = [is("voted", "02", false), is("cancelled", "03", false), ("assigned", None, false)];
+        let ends = [is("voted", "02", false), is("cancelled", "03", false), ("assigned".into(), None, false)];
         assert_eq!(told(&job(Assigned, &lines)), ends);
     }
 
@@ -222,7 +221,7 @@ mod tests {
         let begun = [(Awarded, 1, Running), (Started, 1, Running), (WorkerLost, 1, Pending)];
         assert_eq!(told(&job(Pending, &begun)), [is("worker_lost", "02", true)]);
         let back = [&begun[..], &[(Started, 1, Running)]].concat();
-        assert_eq!(told(&job(Running, &back)), [("running", None, false)]);
+        assert_eq!(told(&job(Running, &back)), [("running".into(), None, false)]);
         assert_eq!(of(&job(Running, &back))[0].started_at.as_deref(), Some("1970-01-01T00:00:01.000Z"));
         let ended = [&back[..], &[(Completed, 1, JobState::Completed)]].concat();
         assert_eq!(told(&job(JobState::Completed, &ended)), [is("completed", "04", false)]);
@@ -232,7 +231,7 @@ mod tests {
     fn an_error_belongs_to_the_attempt_that_it_ended() {
         use JobState::{Assigned, Cancelled, Pending};
         let retried = [(Cause::Awarded, 1, Assigned), (Cause::Retry, 1, Pending), (Cause::Awarded, 2, Assigned)];
-        assert_eq!(told(&job(Assigned, &retried)), [is("failed", "01", true), ("assigned", None, false)]);
+        assert_eq!(told(&job(Assigned, &retried)), [is("failed", "01", true), ("assigned".into(), None, false)]);
         let cancelled = [&retried[..2], &[(Cause::Cancelled, 1, Cancelled)][..]].concat();
         assert_eq!(
             told(&job(Cancelled, &cancelled)),

@@ -1,11 +1,11 @@
 //! The history of a job as clients see it.
 
-use ciro_domain::jobs::job::{Cause, Transition};
+use ciro_domain::jobs::job::Transition;
 use ciro_submission::json_format;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct JobEvents {
     #[schema(format = "uuid")]
     pub job_id: String,
@@ -14,23 +14,24 @@ pub struct JobEvents {
 }
 
 /// One change of a job's state.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Transition)]
 pub struct TransitionBody {
-    index: u64,
-    term: u64,
+    pub index: u64,
+    pub term: u64,
     #[schema(format = DateTime)]
-    at: String,
-    state: &'static str,
-    attempt: u32,
-    cause: CauseBody,
-    worker_id: Option<String>,
+    pub at: String,
+    pub state: String,
+    pub attempt: u32,
+    pub cause: CauseBody,
+    pub worker_id: Option<String>,
 }
 
 /// The cause of a change.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(transparent)]
 #[schema(as = Cause, value_type = String)]
-struct CauseBody(Cause);
+pub struct CauseBody(pub String);
 
 impl TransitionBody {
     pub fn of(line: &Transition) -> Self {
@@ -38,9 +39,9 @@ impl TransitionBody {
             index: line.index,
             term: line.term,
             at: json_format::time(line.at),
-            state: line.state.as_str(),
+            state: line.state.as_str().to_owned(),
             attempt: line.attempt,
-            cause: CauseBody(line.cause),
+            cause: CauseBody(line.cause.as_str().to_owned()),
             worker_id: line.worker.map(|worker| worker.to_string()),
         }
     }

@@ -6,39 +6,41 @@ use ciro_domain::jobs::batches::{Outdating, Place};
 use ciro_domain::jobs::job::Source;
 use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{Job, JobState, Price, State, Timestamp};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::body::client_name;
+use super::job::client_name;
 use crate::json_format;
 
 const BATCHES_MAX: usize = 50;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = JobTotals)]
-pub(super) struct Totals {
+pub struct Totals {
     /// For the jobs that have ended.
-    owed: String,
+    pub owed: String,
     /// In addition, for the checks of their results.
-    owed_for_checks: String,
+    pub owed_for_checks: String,
     /// The checked jobs by the state of their check.
-    checks: BTreeMap<&'static str, usize>,
+    pub checks: BTreeMap<String, usize>,
     #[schema(format = DateTime)]
-    first_submitted_at: Option<String>,
+    pub first_submitted_at: Option<String>,
     #[schema(format = DateTime)]
-    last_finished_at: Option<String>,
+    pub last_finished_at: Option<String>,
     /// Jobs that ended before this time have left memory, and are not counted. Null if none has.
     #[schema(format = DateTime)]
-    counted_since: Option<String>,
+    pub counted_since: Option<String>,
     /// An estimate, from the jobs that have completed since the oldest unfinished one was queued.
-    left_secs: Option<u64>,
+    pub left_secs: Option<u64>,
 }
 
 impl Totals {
     /// `jobs` are sorted by id.
     pub fn of(state: &State, jobs: &[&Job], now: Timestamp) -> Self {
         let mut checks = BTreeMap::new();
-        jobs.iter().filter_map(|job| job.check_state()).for_each(|check| *checks.entry(check).or_default() += 1);
+        jobs.iter()
+            .filter_map(|job| job.check_state())
+            .for_each(|check| *checks.entry(check.to_owned()).or_default() += 1);
         let has = |id| jobs.binary_search_by_key(&id, |job| job.id).is_ok();
         let candidates = (!checks.is_empty()).then(|| state.jobs_after(None)).into_iter().flatten();
         let their_checks = candidates.filter(|job| job.spec.check_of().is_some_and(|of| has(of.job) && !has(job.id)));
@@ -69,36 +71,36 @@ fn left_secs(jobs: &[&Job], now: Timestamp) -> Option<u64> {
 }
 
 /// The jobs with one tag.
-#[derive(Serialize, ToSchema)]
-pub(super) struct TaggedJobs {
-    tag: String,
-    counts: BTreeMap<&'static str, usize>,
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct TaggedJobs {
+    pub tag: String,
+    pub counts: BTreeMap<String, usize>,
     /// An update has not finished, or a member was made from results that are no longer current.
-    needs_update: bool,
+    pub needs_update: bool,
     /// The members that an update has chosen, and that have left memory.
-    not_counted: usize,
-    raised_calls: u64,
+    pub not_counted: usize,
+    pub raised_calls: u64,
     #[schema(format = DateTime)]
-    last_submitted_at: String,
+    pub last_submitted_at: String,
 }
 
 /// The jobs of one client's map.
-#[derive(Serialize, ToSchema)]
-pub(super) struct MapJobs {
-    map: String,
-    client: Option<String>,
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct MapJobs {
+    pub map: String,
+    pub client: Option<String>,
     /// The name of one of its jobs, which is usually that of the function.
-    name: Option<String>,
-    counts: BTreeMap<&'static str, usize>,
-    raised_calls: u64,
+    pub name: Option<String>,
+    pub counts: BTreeMap<String, usize>,
+    pub raised_calls: u64,
     #[schema(format = DateTime)]
-    last_submitted_at: String,
+    pub last_submitted_at: String,
 }
 
-pub(super) type Counts = [usize; JobState::ALL.len()];
+pub type Counts = [usize; JobState::ALL.len()];
 
-pub(super) fn by_state(counts: Counts) -> BTreeMap<&'static str, usize> {
-    JobState::ALL.into_iter().map(|state| (state.as_str(), counts[state as usize])).collect()
+pub fn by_state(counts: Counts) -> BTreeMap<String, usize> {
+    JobState::ALL.into_iter().map(|state| (state.as_str().to_owned(), counts[state as usize])).collect()
 }
 
 #[derive(Default)]
@@ -123,7 +125,7 @@ impl<'a> Tally<'a> {
 }
 
 #[derive(Default)]
-pub(super) struct Batches<'a> {
+pub struct Batches<'a> {
     tags: BTreeMap<&'a str, Tally<'a>>,
     /// By key and client.
     maps: BTreeMap<(&'a str, Option<&'a str>), Tally<'a>>,

@@ -4,7 +4,7 @@
 use ciro_domain::jobs::run::Run;
 use ciro_domain::money::bill::{Basis, Line};
 use ciro_domain::{Job, JobSpec, JobState, Price, State, WorkerId};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// Clients warn of a job that has paid for at least this many times its run time.
@@ -14,11 +14,11 @@ const WARNING_FACTOR: u64 = 10;
 const ROUNDED_BELOW: Price = Price(100);
 
 /// The amount that a job owes to one worker.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = BillShare)]
 pub struct ShareBody {
-    worker_id: String,
-    owed: String,
+    pub worker_id: String,
+    pub owed: String,
 }
 
 impl ShareBody {
@@ -40,11 +40,11 @@ pub fn owed_earlier(job: &Job) -> Option<Price> {
 }
 
 /// The most that a run could have cost: its bid, which is the price of the whole timeout.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Exposure)]
 pub struct ExposureBody {
-    price: String,
-    timeout_secs: u32,
+    pub price: String,
+    pub timeout_secs: u32,
 }
 
 impl ExposureBody {
@@ -57,17 +57,17 @@ impl ExposureBody {
 }
 
 /// The tokens of a request to a model. With prices, it owes its bid × the cost of its tokens ÷ the cost of its limits.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Tokens)]
 pub struct TokensBody {
     /// The server's usage within the limits, or an estimate if it has reported none.
-    input: u32,
-    output: u32,
-    input_limit: u32,
-    output_limit: u32,
+    pub input: u32,
+    pub output: u32,
+    pub input_limit: u32,
+    pub output_limit: u32,
     /// The worker's price of a million tokens in. Null if the tokens do not decide the bill.
-    input_price: Option<String>,
-    output_price: Option<String>,
+    pub input_price: Option<String>,
+    pub output_price: Option<String>,
 }
 
 impl TokensBody {

@@ -2,32 +2,33 @@
 
 use ciro_base::soft_state::Progress;
 use ciro_domain::{Job, State};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::body::JobBody;
-use super::error_body::ErrorBody;
-use crate::json_format;
+use super::job::JobBody;
+use super::job_error::ErrorBody;
+use crate::{StateName, json_format};
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct JobStatus {
     #[schema(format = "uuid")]
-    id: String,
-    state: &'static str,
-    attempt: u32,
-    max_attempts: u32,
-    worker_id: Option<String>,
+    pub id: String,
+    #[schema(value_type = String)]
+    pub state: StateName,
+    pub attempt: u32,
+    pub max_attempts: u32,
+    pub worker_id: Option<String>,
     /// From 0 to 1, as reported by the current attempt: 0 before the start, 1 at the end. Null if the worker reports
     /// none.
-    progress: Option<f64>,
+    pub progress: Option<f64>,
     /// Text from the worker about the progress of the current attempt.
-    progress_message: Option<String>,
+    pub progress_message: Option<String>,
     #[schema(format = DateTime)]
-    lease_until: Option<String>,
+    pub lease_until: Option<String>,
     #[schema(format = DateTime)]
-    next_attempt_at: Option<String>,
-    error: Option<ErrorBody>,
-    applied_index: u64,
+    pub next_attempt_at: Option<String>,
+    pub error: Option<ErrorBody>,
+    pub applied_index: u64,
 }
 
 impl JobStatus {

@@ -1,9 +1,9 @@
 //! The error of a job or of one of its runs, as clients see it.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = JobError)]
 pub struct ErrorBody {
     pub code: String,

@@ -3,50 +3,50 @@
 use ciro_domain::Job;
 use ciro_domain::jobs::phase::RunPhase;
 use ciro_domain::jobs::run::{Run, Vote};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::error_body::ErrorBody;
+use super::job_error::ErrorBody;
 use crate::json_format;
 
 /// One of the runs of a job with redundancy.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Run)]
 pub struct RunBody {
-    attempt: u32,
-    worker_id: String,
+    pub attempt: u32,
+    pub worker_id: String,
     /// Whether the worker was trusted. Its vote then outweighs those of strangers.
-    trusted: bool,
+    pub trusted: bool,
     /// assigned and running: the run is active. voted: it returned a result or failed permanently, and waits for the
     /// other runs. agreed: its result is the job's. outvoted: the majority returned another result. failed: the worker
     /// reports that the job cannot be run. cancelled: the job ended without this run. silent: the worker is offline;
     /// the run continues if the worker returns before another one takes its place and before the lease ends.
     #[schema(pattern = "^(assigned|running|silent|voted|agreed|outvoted|failed|cancelled)$")]
-    state: &'static str,
+    pub state: String,
     /// The worker's declared region at the time of the award.
-    region: String,
-    country: String,
+    pub region: String,
+    pub country: String,
     /// Price of the worker's bid, in the smallest unit of the token.
-    price: String,
+    pub price: String,
     /// The part of `price` that is paid only for the time used.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    hourly_part: Option<String>,
+    pub hourly_part: Option<String>,
     /// The amount owed to the worker, which is 0 unless its result is the job's. Null until that is decided.
-    owed: Option<String>,
+    pub owed: Option<String>,
     #[schema(format = DateTime)]
-    assigned_at: String,
+    pub assigned_at: String,
     #[schema(format = DateTime)]
-    started_at: Option<String>,
+    pub started_at: Option<String>,
     /// End of the lease, while the worker has one.
     #[schema(format = DateTime)]
-    lease_until: Option<String>,
+    pub lease_until: Option<String>,
     #[schema(format = DateTime)]
-    voted_at: Option<String>,
+    pub voted_at: Option<String>,
     /// Shown only after the job has ended, because workers that still run it could copy the result.
-    output_sha256: Option<String>,
+    pub output_sha256: Option<String>,
     /// Shown only after the job has ended.
-    error: Option<ErrorBody>,
+    pub error: Option<ErrorBody>,
 }
 
 impl RunBody {
@@ -68,7 +68,7 @@ impl RunBody {
             attempt: run.attempt,
             worker_id: award.worker.to_string(),
             trusted: job.was_trusted(run.attempt),
-            state: state(job, run),
+            state: state(job, run).to_owned(),
             region: voting.map_or_else(String::new, |voting| voting.region.clone()),
             country: voting.map_or_else(String::new, |voting| voting.country.clone()),
             price: award.price.to_string(),

@@ -1,15 +1,15 @@
 //! A currency in answers.
 
 use ciro_domain::money::currency::Currency;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Currency)]
 pub struct CurrencyBody {
-    symbol: String,
+    pub symbol: String,
     /// One of this currency is 10^decimals of the unit in which the API writes amounts.
-    decimals: u32,
+    pub decimals: u32,
 }
 
 impl CurrencyBody {

@@ -4,21 +4,21 @@ use ciro_domain::JobSpec;
 use ciro_domain::files::Attachment;
 use ciro_domain::jobs::container::Container;
 use ciro_domain::jobs::resources::Resources;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Attachment)]
 pub struct AttachmentBody {
-    name: String,
-    sha256: String,
+    pub name: String,
+    pub sha256: String,
     /// In bytes.
-    size: u64,
-    unpack: bool,
+    pub size: u64,
+    pub unpack: bool,
     /// The job whose output it is, unless it was uploaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, format = "uuid")]
-    output_of: Option<String>,
+    pub output_of: Option<String>,
 }
 
 pub fn attachments(spec: &JobSpec) -> Option<Vec<AttachmentBody>> {
@@ -46,22 +46,22 @@ pub fn secret_names(spec: &JobSpec) -> Option<Vec<String>> {
     Some(spec.secret_names().to_vec()).filter(|names| !names.is_empty())
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Container)]
 pub struct ContainerBody {
     /// With its registry, and a tag or digest.
-    image: String,
-    args: Vec<String>,
+    pub image: String,
+    pub args: Vec<String>,
     /// Null: the default.
-    workdir: Option<String>,
+    pub workdir: Option<String>,
     /// Whether the result is a directory.
-    outputs: bool,
+    pub outputs: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    image_defaults: Option<bool>,
+    pub image_defaults: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    entrypoint: Option<String>,
+    pub entrypoint: Option<String>,
 }
 
 pub fn container(spec: &JobSpec) -> Option<ContainerBody> {
@@ -78,23 +78,23 @@ pub fn container(spec: &JobSpec) -> Option<ContainerBody> {
     })
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Resources)]
 pub struct ResourcesBody {
-    cpus: f64,
+    pub cpus: f64,
     /// MiB.
-    ram_mb: u64,
-    gpus: u32,
+    pub ram_mb: u64,
+    pub gpus: u32,
     /// Only if a job names it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    gpu_model: Option<String>,
+    pub gpu_model: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    min_cuda: Option<String>,
+    pub min_cuda: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    min_compute_capability: Option<String>,
+    pub min_compute_capability: Option<String>,
 }
 
 impl ResourcesBody {
@@ -114,12 +114,12 @@ pub fn resources(spec: &JobSpec) -> Option<ResourcesBody> {
     })
 }
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = JobInput)]
 pub struct InputBody {
-    sha256: String,
+    pub sha256: String,
     /// In bytes.
-    size: u64,
+    pub size: u64,
     /// Location of the input, if the submission did not contain it. While tokens are required, only the job's client and
     /// administrators see its query; others see `?hidden`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,17 +127,17 @@ pub struct InputBody {
     pub uri: Option<String>,
 }
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = Retry)]
 pub struct RetryBody {
-    max_attempts: u32,
-    initial_delay_ms: u64,
-    multiplier: f64,
-    max_delay_ms: u64,
+    pub max_attempts: u32,
+    pub initial_delay_ms: u64,
+    pub multiplier: f64,
+    pub max_delay_ms: u64,
 
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    exit_is_final: Option<bool>,
+    pub exit_is_final: Option<bool>,
 }
 
 impl InputBody {

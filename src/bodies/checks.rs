@@ -6,40 +6,40 @@ use ciro_domain::trust::check::{Checking, Judge, LotReport};
 use ciro_domain::trust::lots::{IDLE_MS, Lot, LotId, STUCK_MS};
 use ciro_domain::{Job, JobState, State};
 use ciro_submission::json_format::fraction;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Clone, Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Check)]
 pub struct CheckBody {
     /// no_result: there is nothing to check. held: a stranger's result waits for its lot. passed: that lot has passed.
     /// trusted: a trusted worker ran the job. unchecked: the batch was not repeatable, and the job has deliver_unchecked.
     #[schema(pattern = "^(no_result|held|passed|trusted|unchecked)$")]
-    state: &'static str,
+    pub state: String,
     /// The options. They are null in the history if the judge had `args`.
-    max_wrong: Option<f64>,
-    budget: Option<f64>,
-    hold_secs: Option<u32>,
-    r#type: Option<String>,
-    args: Option<Vec<String>>,
-    lot: Option<LotBody>,
+    pub max_wrong: Option<f64>,
+    pub budget: Option<f64>,
+    pub hold_secs: Option<u32>,
+    pub r#type: Option<String>,
+    pub args: Option<Vec<String>>,
+    pub lot: Option<LotBody>,
     /// The workers whose results for this job were rejected.
-    rejected_workers: Vec<String>,
+    pub rejected_workers: Vec<String>,
 }
 
-#[derive(Clone, Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Lot)]
-struct LotBody {
-    id: u64,
-    results: u32,
+pub struct LotBody {
+    pub id: u64,
+    pub results: u32,
     /// The results that checks have confirmed.
-    sample: u32,
+    pub sample: u32,
     /// The trusted workers that ran the checks.
-    checkers: Vec<String>,
+    pub checkers: Vec<String>,
     /// The price of the checks of the whole lot.
-    cost: String,
+    pub cost: String,
     /// The job that checks this very result, if it is in the sample.
-    check: Option<String>,
+    pub check: Option<String>,
 }
 
 impl CheckBody {
@@ -50,7 +50,7 @@ impl CheckBody {
         let judge = check.and_then(|check| check.judge.as_ref());
         let so_far = held_in(state, job).map(|(id, lot)| lot.report(job.id, state.held_count_in(id), false));
         Some(Self {
-            state: job.check_state()?,
+            state: job.check_state()?.to_owned(),
             max_wrong: check.map(|check| fraction(check.max_wrong_permille)),
             budget: check.map(|check| fraction(check.budget_permille)),
             hold_secs: check.map(|check| check.hold_secs),

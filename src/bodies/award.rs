@@ -9,19 +9,19 @@ use ciro_domain::market::bid_proof::Proof;
 use ciro_domain::market::ranking::{RankedBid, Ranking, units};
 use ciro_domain::market::score::{BidTerms, Weights};
 use ciro_domain::{Job, Price, WorkerId};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::json_format;
+use crate::json_format;
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Weights)]
 pub struct WeightsBody {
-    price: u8,
-    time: u8,
-    reputation: u8,
-    load: u8,
-    distance: u8,
+    pub price: u8,
+    pub time: u8,
+    pub reputation: u8,
+    pub load: u8,
+    pub distance: u8,
 }
 
 impl WeightsBody {
@@ -31,127 +31,127 @@ impl WeightsBody {
     }
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Award)]
 pub struct AwardBody {
-    attempt: u32,
-    worker_id: String,
-    price: String,
+    pub attempt: u32,
+    pub worker_id: String,
+    pub price: String,
     /// The part of `price` that a completed job pays only for the time used. The worker's signature does not cover it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    hourly_part: Option<String>,
+    pub hourly_part: Option<String>,
     #[schema(format = DateTime)]
-    assigned_at: String,
+    pub assigned_at: String,
     #[schema(format = DateTime)]
-    started_at: Option<String>,
+    pub started_at: Option<String>,
     #[schema(format = DateTime)]
-    lease_until: String,
+    pub lease_until: String,
     /// How the bids were compared.
-    evidence: Option<EvidenceBody>,
+    pub evidence: Option<EvidenceBody>,
     /// The comparison by expected bills, which has decided if it is there. Receipts do not have it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    ranking: Option<RankingBody>,
+    pub ranking: Option<RankingBody>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Evidence)]
-struct EvidenceBody {
+pub struct EvidenceBody {
     /// Number of valid bids. Only the best of them are listed in `offers`.
-    bids: u32,
-    scale: ScaleBody,
+    pub bids: u32,
+    pub scale: ScaleBody,
     /// The compared bids: first the winner's, then the others by cost.
-    offers: Vec<OfferBody>,
-    proof: Option<ProofBody>,
+    pub offers: Vec<OfferBody>,
+    pub proof: Option<ProofBody>,
 }
 
 /// The price and time that count as the worst: those of the worst bids. Before version 0.5.0, the price was any `max_price`.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Scale)]
-struct ScaleBody {
-    price: String,
-    expected_ms: u32,
+pub struct ScaleBody {
+    pub price: String,
+    pub expected_ms: u32,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Ranking)]
-struct RankingBody {
+pub struct RankingBody {
     /// The lowest scored bill above 0, in millionths of a unit.
-    lowest_millionths: String,
-    has_free_bid: bool,
+    pub lowest_millionths: String,
+    pub has_free_bid: bool,
     /// First the winner's bid, then the best four others.
-    places: Vec<PlaceBody>,
+    pub places: Vec<PlaceBody>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = RankedBid)]
-struct PlaceBody {
+pub struct PlaceBody {
     #[serde(flatten)]
     #[schema(inline)]
-    terms: TermsBody,
+    pub terms: TermsBody,
     /// The bill that the leader expected from the bid.
-    expected_bill: String,
+    pub expected_bill: String,
     /// The bill that counted. It is lower if the leader hoped that the worker is faster than it has shown.
-    scored_bill: String,
+    pub scored_bill: String,
     /// The scored bill in millionths of a unit.
-    scored_millionths: String,
+    pub scored_millionths: String,
     /// In millionths, lower is better.
-    rank_cost: u32,
+    pub rank_cost: u32,
     /// As in an offer, but by the rank cost.
     #[schema(pattern = "^(won|lost|elsewhere|let_down|held_back)$")]
-    fate: &'static str,
+    pub fate: String,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = BidTerms)]
-struct TermsBody {
-    worker_id: String,
-    price: String,
+pub struct TermsBody {
+    pub worker_id: String,
+    pub price: String,
     /// Expected run time in milliseconds; 0 if the worker did not estimate it.
-    expected_ms: u32,
+    pub expected_ms: u32,
     /// Load of the worker in thousandths.
-    load_permille: u32,
-    reputation: u32,
+    pub load_permille: u32,
+    pub reputation: u32,
     /// Round trip from the leader to the worker in microseconds; null if it was not measured.
-    rtt_us: Option<u32>,
+    pub rtt_us: Option<u32>,
     /// Whether the worker is in a preferred region. Also true if the job prefers none.
-    preferred: bool,
+    pub preferred: bool,
     /// Relation to the workers that already run the same job. The same payout account adds 300000 to the cost, the same
     /// region 200000, the same country 100000.
     #[schema(pattern = "^(apart|country|region|operator)$")]
-    near: &'static str,
+    pub near: String,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = Offer)]
-struct OfferBody {
+pub struct OfferBody {
     #[serde(flatten)]
     #[schema(inline)]
-    terms: TermsBody,
+    pub terms: TermsBody,
     /// From 0 to 1000, higher is better: 1000 minus a thousandth of the cost.
-    score: f64,
+    pub score: f64,
     /// In millionths, lower is better.
-    cost: u32,
+    pub cost: u32,
     /// won; lost; elsewhere: the worker's free slots were used for other jobs; let_down: the worker failed this job
     /// before; held_back: the worker has never completed a job, and another bidder has.
     #[schema(pattern = "^(won|lost|elsewhere|let_down|held_back)$")]
-    fate: &'static str,
+    pub fate: String,
 }
 
 /// Proof that the winner signed its bid: the head of its signed answer, and the hashes from the bid to the root.
-#[derive(Serialize, ToSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = BidProof)]
-struct ProofBody {
-    term: u64,
-    seq: u64,
-    room: u32,
-    load_permille: u32,
-    nonce: String,
-    count: u32,
-    place: u32,
-    path: Vec<String>,
-    signature: String,
+pub struct ProofBody {
+    pub term: u64,
+    pub seq: u64,
+    pub room: u32,
+    pub load_permille: u32,
+    pub nonce: String,
+    pub count: u32,
+    pub place: u32,
+    pub path: Vec<String>,
+    pub signature: String,
 }
 
 impl AwardBody {
@@ -197,7 +197,7 @@ impl RankingBody {
             scored_bill: units(bid.bills.scored).to_string(),
             scored_millionths: bid.bills.scored.to_string(),
             rank_cost: bid.cost,
-            fate: bid.fate.as_str(),
+            fate: bid.fate.as_str().to_owned(),
         };
         Self {
             lowest_millionths: ranking.scale.lowest.to_string(),
@@ -210,7 +210,7 @@ impl RankingBody {
 impl OfferBody {
     fn of(offer: &ScoredBid) -> Self {
         let terms = TermsBody::of(offer.worker, &offer.terms);
-        Self { terms, score: score(offer.cost), cost: offer.cost, fate: offer.fate.as_str() }
+        Self { terms, score: score(offer.cost), cost: offer.cost, fate: offer.fate.as_str().to_owned() }
     }
 }
 
@@ -224,7 +224,7 @@ impl TermsBody {
             reputation: terms.reputation,
             rtt_us: terms.rtt_us,
             preferred: terms.preferred,
-            near: terms.near.as_str(),
+            near: terms.near.as_str().to_owned(),
         }
     }
 }

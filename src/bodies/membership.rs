@@ -1,27 +1,26 @@
 //! The place of each job in its batch, as a list with one tag shows it.
 
-use ciro_consensus as consensus;
 use ciro_domain::jobs::batches::{Outdated, Outdating, Place};
-use ciro_domain::{Job, JobState, State};
+use ciro_domain::{Job, State};
 use ciro_submission::stages::StageDto;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-#[derive(Default, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = JobMembership)]
-pub(super) struct MemberBody {
+pub struct MemberBody {
     /// Only if an update has chosen the job: the name of its output, which is empty if it has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    name: Option<String>,
+    pub name: Option<String>,
     /// The batches from which its parents were taken.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    stages: Option<Vec<StageDto>>,
+    pub stages: Option<Vec<StageDto>>,
     /// Only if the job was made from results that are no longer current: why.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
-    outdated: Option<String>,
+    pub outdated: Option<String>,
 }
 
 impl MemberBody {
@@ -39,12 +38,7 @@ impl MemberBody {
     }
 }
 
-pub(super) fn outdating(client: &consensus::Handle) -> Outdating {
-    let client = client.clone();
-    Outdating::new(move |id| client.archived_state(id) == Some(JobState::Completed))
-}
-
-pub(super) fn reason(outdated: Outdated<'_>) -> String {
+pub fn reason(outdated: Outdated<'_>) -> String {
     match outdated {
         Outdated::Stage(tag) => format!("an update has changed the earlier stage {tag:?}, or has not finished it"),
         Outdated::Parent(id) => format!("the parent {id} was replaced, is outdated, or has completed only later"),
