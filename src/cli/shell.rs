@@ -17,6 +17,7 @@
 //! * A signal cancels the job. An outage of the cluster only delays its end.
 
 mod answer;
+mod braces;
 mod changes;
 mod conflicts;
 mod deletions;
@@ -39,6 +40,7 @@ mod selection;
 mod tests;
 mod variables;
 mod view;
+mod wildcards;
 mod words;
 mod writing;
 

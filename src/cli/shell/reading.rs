@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use super::expansion::{self, Values};
 use super::scope::Scope;
+use super::wildcards;
 use super::words::{self, Part, Token, Word, is_keyword, is_name, is_unquoted, literal};
 
 /// These run the command that follows them.
@@ -364,12 +365,12 @@ impl Reader<'_> {
             }
             return None;
         };
-        self.reading.has_wildcard |= role != Role::Program && fields.iter().any(|field| expansion::has_wildcard(field));
+        self.reading.has_wildcard |= role != Role::Program && fields.iter().any(|field| wildcards::has_wildcard(field));
         let texts: Vec<Vec<u8>> = if matches!(role, Role::Overwritten | Role::Appended) {
             fields.iter().map(|field| expansion::text(field)).collect()
         } else {
             let directory = self.here.join(self.scope.directory().unwrap_or(Path::new("")));
-            expansion::split(&fields).iter().flat_map(|field| expansion::matches(field, &directory)).collect()
+            expansion::split(&fields).iter().flat_map(|field| wildcards::matches(field, &directory)).collect()
         };
         for text in &texts {
             self.add(text.clone(), role, origin_of(word));
