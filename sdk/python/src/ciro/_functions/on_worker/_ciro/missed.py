@@ -188,7 +188,7 @@ def find_asker() -> Asker | None:
     is_direct, is_in_glob = True, False
     while frame and not is_own_code(frame.f_code):
         module, function = str(frame.f_globals.get("__name__")), frame.f_code.co_name
-        if module == f"{__package__}.runner":
+        if module == f"{__package__}.calling":
             return Asker(None, is_direct, is_in_glob)
         if module.startswith(("importlib", "_frozen_importlib")) or function in NO_QUESTIONS:
             return None

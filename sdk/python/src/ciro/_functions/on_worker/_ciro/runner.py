@@ -8,27 +8,21 @@ is compared has no notes, and no time or path of this machine, so equal calls gi
 
 from __future__ import annotations
 
-import contextlib
 import functools
-import itertools
 import os
 import pickle
-import site
 import sys
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable
 from typing import Any
 
-from . import client_paths, failure_log, left_files, loading
+from . import failure_log, left_files, loading
+from .calling import Task, run_calls
 from .encoding import Encoder
-from .failures import Describer
-from .journal import BYTES, FILES, RESULTS, Journal
-from .missed import Missed, has_downloaded_model
+from .journal import BYTES, Journal
 from .settings import Settings
 from .supervisor import Forked, Running, supervise
+from .surroundings import ASKS_TO_SAVE, prepare
 from .writes import Writes
-
-# A worker stores a last checkpoint of outputs that have this file.
-ASKS_TO_SAVE = ".ciro-save"
 
 
 def main(files: str, outputs: str) -> None:
@@ -39,11 +33,15 @@ def main(files: str, outputs: str) -> None:
         serve_jobs(files, outputs, is_kept)
         # The calls ran in a child, so this process has nothing to clean up. Python's own exit takes milliseconds.
         os._exit(0)
+    run_one_job(files, outputs)
+
+
+def run_one_job(files: str, outputs: str) -> None:
     settings, calls = pickle.load(sys.stdin.buffer)
     prepare(files, outputs, settings)
     journal, writes = Journal(files), Writes(settings["writes"])
-    run = functools.partial(run_calls, calls, settings, journal, files, left_files.versions())
-    # Files are complete only when the process that wrote them has ended.
+    run = functools.partial(run_calls, Task(settings, calls, left_files.versions()), journal, files)
+    # A call that ends its process must not end the others. Written files are complete only when that process has ended.
     is_in_child = len(calls) > 1 or settings["writes"] or wrong_python(settings)
     if not is_in_child:
         run(0)
@@ -71,16 +69,19 @@ def serve_jobs(files: str, outputs: str, is_kept: bool) -> None:
     """The jobs have the same settings, except for their time: the client adds their digest to the function's file."""
     from . import kept
 
-    worker, journal, variables = kept.Worker(), Journal(files), dict[str, str]()
+    worker, journal = kept.Worker(), Journal(files)
+    earlier_variables: set[str] = set()
 
     def serve(order: Any) -> None:
-        (own_variables, settings, calls, before), first = order
-        for name in variables.keys() - own_variables.keys():
+        """Runs in the kept child."""
+        (variables, task), first = order
+        for name in earlier_variables - variables.keys():
             os.environ.pop(name, None)
-        variables.update(own_variables)
-        os.environ.update(own_variables)
+        earlier_variables.update(variables)
+        os.environ.update(variables)
+        # Continues after what the parent has left in the journal.
         journal.results()
-        run_calls(calls, settings, journal, files, before, first)
+        run_calls(task, journal, files, first)
 
     children = kept.Children(serve, worker)
     os.environ.update({**kept.SHORT_SPINS, **os.environ})
@@ -90,11 +91,12 @@ def serve_jobs(files: str, outputs: str, is_kept: bool) -> None:
             prepare(files, outputs, settings)
             writes = Writes(settings["writes"])
         journal.clear()
-        order = job.variables, settings, calls, left_files.versions()
+        order = job.variables, Task(settings, calls, left_files.versions())
         run_in_child(functools.partial(children.begin, order), len(calls), settings, journal)
         results = journal.results()
         failure_log.write(results)
-        if not is_kept or settings["writes"] or os.listdir(outputs):
+        has_files = settings["writes"] or os.listdir(outputs)
+        if has_files or not is_kept:
             children.end()
             journal.deliver(outputs, journal.results(), written_files(settings, journal, writes))
             return
@@ -111,117 +113,13 @@ def written_files(settings: Settings, journal: Journal, writes: Writes) -> objec
 
 
 def wrong_python(settings: Settings) -> str | None:
-    """Another worker has the same Python in this image, but may have another CPU."""
+    """The error of all calls, if every worker would have it. If another one may fit, it exits for a retry."""
     version = f"Python {sys.version_info.major}.{sys.version_info.minor} "
     here = f"{version}on {os.uname().machine}"
     if here.startswith(settings["needs"]):
         return None
     problem = f"the function needs {settings['needs'].strip()}, and this is {here}: see image= and platform="
-    if settings["needs"].startswith(version) or not settings["has_image"]:
+    is_only_cpu_wrong = settings["needs"].startswith(version)
+    if is_only_cpu_wrong or not settings["has_image"]:
         sys.exit(problem)
     return problem
-
-
-def prepare(files: str, outputs: str, settings: Settings) -> None:
-    """Gives a command the surroundings that a container has."""
-    import json
-
-    os.environ.update({**settings["env"], **json.loads(os.environ.pop("FUNCTION_SECRETS", "{}"))})
-    del sys.argv[1:]
-    if not os.path.exists("outputs"):
-        os.symlink(outputs, "outputs")
-    for name in settings["writes"]:
-        os.makedirs(name, exist_ok=True)
-    # The checkpoint of a call that has raised an exception has them.
-    for name in (RESULTS, BYTES, FILES, ASKS_TO_SAVE):
-        with contextlib.suppress(FileNotFoundError):
-            os.remove(f"{outputs}/{name}")
-    sys.path[:1] = paths = [f"{files}/.ciro-modules", f"{files}/.ciro-packages"]
-    site.addsitedir(paths[1])
-    sys.path.append(files)
-    # For the processes that the function starts. Compiled modules would change the shared files.
-    extend_variable("PYTHONPATH", paths)
-    if os.path.isdir(f"{paths[1]}/bin"):
-        extend_variable("PATH", [f"{paths[1]}/bin", os.path.dirname(sys.executable)])
-    os.environ["PYTHONDONTWRITEBYTECODE"], sys.dont_write_bytecode = "1", True
-    if levels := loading.context().get("log_levels"):
-        set_log_levels(levels)
-
-
-def extend_variable(name: str, first: list[str]) -> None:
-    os.environ[name] = os.pathsep.join(filter(None, [*first, os.environ.get(name)]))
-
-
-def set_log_levels(levels: dict[str, int]) -> None:
-    """It adds no handler, so that the function's own `basicConfig` still works."""
-    import logging
-
-    for name, level in levels.items():
-        logging.getLogger(name).setLevel(level)
-    if logging.lastResort:
-        logging.lastResort.setLevel(logging.NOTSET)
-
-
-@functools.cache
-def missed() -> Missed:
-    return Missed(loading.context().get("variables", []))
-
-
-def run_calls(calls: list[Any], settings: Settings, journal: Journal, files: str, before: Any, first: int) -> None:
-    encoder, secrets = Encoder(journal.bytes, settings["keeps_scalars"]), [os.environ[it] for it in settings["secrets"]]
-    describer = Describer(files, secrets, encoder.encode)
-    encode, process = encoder.pickled if settings["pickles"] else encoder.encode, os.getpid()
-    # Results that are compared must not have the names of temporary files.
-    watch = None if settings["seconds"] is None else missed()
-    client_paths.redirect(files)
-    for arguments in calls[first:]:
-        try:
-            result: object = {"value": encode(call(arguments, watch))}
-        except BaseException as error:
-            # The function may have forked, and this is its child.
-            if os.getpid() != process or isinstance(error, KeyboardInterrupt):
-                raise
-            journal.drop_bytes()
-            result = describer.describe(error)
-        os.chdir(files)
-        journal.add(result)
-    if watch:
-        lost = left_files.since(before, encoder.copied, settings["writes"])
-        lost["left"] += client_paths.take_written_outside(files)[: left_files.NAMED_MAX]
-        journal.write_notes({**lost, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
-
-
-def call(arguments: Any, watch: Missed | None) -> object:
-    try:
-        if watch:
-            watch.arguments = ()
-        loaded = loading.loaded()
-        args, kwargs = loaded.arguments(arguments) if isinstance(arguments, bytes) else arguments
-        function = loaded.callable()
-        if type(function) is tuple:
-            # A pool with an initializer.
-            start, function = function
-            start()
-        if watch:
-            watch.arguments = [args, kwargs, *args]
-        return finished(function(*args, **kwargs))
-    finally:
-        if watch:
-            watch.arguments = None
-
-
-def finished(value: object) -> object:
-    if isinstance(value, Coroutine):
-        import asyncio
-
-        return asyncio.run(value)
-    if not isinstance(value, Generator):
-        return list(value) if isinstance(value, map | itertools.starmap) else value
-    items: list[object] = []
-    try:
-        items.extend(value)
-    except Exception as error:
-        if items and hasattr(error, "add_note"):
-            error.add_note(f"A generator returns one list, so its {len(items)} earlier values are lost: print them.")
-        raise
-    return items

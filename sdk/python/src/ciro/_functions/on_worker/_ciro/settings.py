@@ -21,8 +21,13 @@ class Settings(TypedDict):
     keeps_scalars: bool
     has_image: bool
     saves: bool
-    # The time for all calls of a job. None if results are compared, and so must not depend on the machine.
+    # The time for all calls of a job. See `is_compared` for None.
     seconds: float | None
+
+
+def is_compared(settings: Settings) -> bool:
+    """Whether results must not depend on the machine. They have no time limit then, which is how releases say so."""
+    return settings["seconds"] is None
 
 
 class Context(TypedDict, total=False):
