@@ -16,6 +16,7 @@ mod jobs;
 mod manual;
 mod money;
 mod node;
+mod overview;
 mod rights;
 pub mod shell;
 mod submit;
@@ -42,6 +43,7 @@ use external::{chain, history, kafka};
 use jobs::{job, receipt};
 use money::{balance, books};
 use node::{offline, server_setup, start};
+use overview::Overview as _;
 use rights::{access, audit, invite, token, uninvite};
 use serde_json::Value;
 use terminal::{output, screen, typed};
@@ -68,11 +70,11 @@ const TOKEN_VARIABLE: &str = "CIRO_TOKEN";
 /// The default address of a node's API.
 const DEFAULT_NODE: &str = "http://127.0.0.1:8080";
 
-/// A peer-to-peer coordinator for a decentralized compute network: the node itself, and the command line of its
-/// cluster.
+/// Run a market for computing of your own. The machines of a lab, a company or a community bid for each job: a command, a
+/// container, a Python function or a request to a model. This program is a node, and the command line of its cluster.
 #[derive(Debug, Parser)]
 #[command(name = "ciro-coordinator", version, long_version = env!("CIRO_LONG_VERSION"))]
-#[command(after_help = CODES, propagate_version = true)]
+#[command(after_help = CODES, propagate_version = true, with_overview())]
 struct Cli {
     #[command(flatten)]
     remote: Remote,

@@ -128,6 +128,20 @@ fn nodes_may_be_named_before_and_after_the_command() {
 }
 
 #[test]
+fn the_overview_has_every_command_once_and_its_examples_are_valid() {
+    let help = Cli::try_parse_from(["x", "--help"]).unwrap_err().to_string();
+    for command in Cli::command().get_subcommands() {
+        let lines = help.lines().filter(|line| line.starts_with(&format!("  {} ", command.get_name())));
+        assert_eq!(lines.count(), 1, "{}\n{help}", command.get_name());
+    }
+    let examples = Vec::from_iter(help.lines().filter(|line| line.starts_with("  ciro-coordinator ")));
+    assert_eq!(examples.len(), 3);
+    for example in examples {
+        Cli::try_parse_from(example.split_whitespace()).unwrap();
+    }
+}
+
+#[test]
 fn help_leaves_out_options_without_effect_and_the_command_still_takes_them() {
     let help = |line: &str| Cli::try_parse_from(format!("x {line} --help").split(' ')).unwrap_err().to_string();
     for (line, shown) in [
