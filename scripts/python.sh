@@ -43,8 +43,8 @@ check() {
   for example in "${examples[@]}"; do MYPYPATH=src "${mypy[@]}" "$example"; done
   MYPYPATH=src "${mypy[@]}" "$ROOT/tests/soak"
   cd "$ROOT/tests/soak"
-  ruff check --no-cache --config "$SDK/pyproject.toml" .
-  ruff format --no-cache --check --config "$SDK/pyproject.toml" .
+  ruff check --no-cache --config "$SDK/pyproject.toml" . ../answers
+  ruff format --no-cache --check --config "$SDK/pyproject.toml" . ../answers
   cd "$ROOT/tests/bench"
   ruff check --no-cache --config "$SDK/pyproject.toml" "${benchmarks[@]}"
   ruff format --no-cache --check --config "$SDK/pyproject.toml" "${benchmarks[@]}"

@@ -97,9 +97,9 @@ step_disks() { step_unit; }
 step_seeds() { at_a_time 2 && own_tests && replay_as_documented; }
 
 step_integration() {
-  need_tools script:bsdutils openssl ssh:openssh-client
+  need_tools script:bsdutils openssl ssh:openssh-client python3
   at_a_time 2
-  own_tests
+  own_tests && debug_programs && python3 -B tests/answers/replay.py check "$CIRO_BIN_DIR/ciro-coordinator"
 }
 
 step_smoke() { at_a_time 2 && own_tests; }
