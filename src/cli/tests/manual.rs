@@ -1,6 +1,7 @@
 //! Writes `docs/reference/command-line.md` from the definitions of the commands, and tests that the page is up to date
 //! and every argument has a description. It does the same for the table of options in `docs/reference/jobs.md`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use ciro_config::testing::{cell, hold, made_by, wrap};
@@ -21,7 +22,7 @@ fn the_manual_describes_every_command() {
     let mut page = format!("# Command line\n\n{}\n{INTRODUCTION}", made_by("command-line"));
     for mut program in [Cli::command(), Worker::command()] {
         program.build();
-        describe(&program, program.get_name(), 2, &mut page);
+        describe(&program, program.get_name(), 2, &mut page, &mut Described::new());
     }
     hold("docs/reference/command-line.md", &page);
 }
@@ -81,7 +82,7 @@ fn headings_apply_only_to_their_own_options() {
 }
 
 /// Writes a heading, the description, the arguments and the options of a command, then its subcommands.
-fn describe(command: &Command, name: &str, level: usize, page: &mut String) {
+fn describe(command: &Command, name: &str, level: usize, page: &mut String, described: &mut Described) {
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string).unwrap_or_default();
     let values: Vec<String> = command.get_positionals().map(written).collect();
     let call =
@@ -91,16 +92,38 @@ fn describe(command: &Command, name: &str, level: usize, page: &mut String) {
     if !args.is_empty() {
         page.push_str("\n| option | meaning |\n|---|---|\n");
     }
-    for arg in args {
-        assert!(arg.get_help().is_some(), "{name}: {} has no description", written(arg));
-        writeln!(page, "| {} | {} |", cell(&written(arg)), cell(&meaning(arg))).unwrap();
-    }
+    write_options(&args, name, page, described);
     if let Some(more) = command.get_after_help() {
         write!(page, "\n```text\n{}\n```\n", wrap(&more.to_string())).unwrap();
     }
     for below in command.get_subcommands().filter(|below| !below.is_hide_set() && below.get_name() != "help") {
         let path = if level == 2 { below.get_name().to_owned() } else { format!("{name} {}", below.get_name()) };
-        describe(below, &path, (level + 1).min(4), page);
+        describe(below, &path, (level + 1).min(4), page, described);
+    }
+}
+
+/// The first command that has each row of a table of options.
+type Described = BTreeMap<String, String>;
+
+/// Options that an earlier command has too are only named, if they are more than one.
+fn write_options(args: &[&Arg], name: &str, page: &mut String, described: &mut Described) {
+    let row = |arg: &Arg| format!("| {} | {} |\n", cell(&written(arg)), cell(&meaning(arg)));
+    let mut repeated = BTreeMap::<String, Vec<&Arg>>::new();
+    for arg in args {
+        assert!(arg.get_help().is_some(), "{name}: {} has no description", written(arg));
+        let first = described.entry(row(arg)).or_insert_with(|| name.to_owned());
+        if first == name || arg.is_positional() {
+            *page += &row(arg);
+        } else {
+            repeated.entry(first.clone()).or_default().push(arg);
+        }
+    }
+    for (first, args) in repeated {
+        let names: Vec<String> = args.iter().filter_map(|arg| Some(format!("`--{}`", arg.get_long()?))).collect();
+        *page += &match args[..] {
+            [only] => row(only),
+            _ => format!("| {} | As for [`{first}`](#{}) |\n", names.join(", "), first.replace(' ', "-")),
+        };
     }
 }
 
