@@ -209,3 +209,18 @@ async fn an_idle_worker_learns_of_added_servers_before_its_only_one_fails() {
     let ticket = cluster.client.submit(1, &cluster.client.mark(0.02)).await;
     assert_eq!(cluster.client.ended(1, &ticket.id, secs(60)).await["state"], "completed");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_update_with_a_token_runs_what_it_announces_and_its_repetition_nothing() {
+    let cluster = Cluster::start_with(1, 0, &[]).await;
+    let token = cluster.create_token(0, "ben", "submit");
+    let update = |token: &str| {
+        let mut update = cluster.remote(0, &["job", "submit", "--type=work", "--tag=k", "--update", "--payload=x"]);
+        update.env("CIRO_TOKEN", token);
+        said(update, 0)
+    };
+    let [without, first, second] = ["", &token, &token].map(update);
+    assert!(first.contains("1 of 1 input will run") && second.contains("0 of 1 input will run"), "{first}\n{second}");
+    let id = |said: &str| said.lines().next().unwrap().to_owned();
+    assert!(id(&without) != id(&first) && id(&first) == id(&second));
+}

@@ -1,5 +1,6 @@
 //! `job cost`: the sum of what jobs owe. It reads removed jobs from the history, and says if some may be missing.
 
+use ciro_domain::JobState;
 use serde_json::json;
 
 use super::bill::{self, Bill};
@@ -8,7 +9,7 @@ use super::{batch_warnings, bill_by_worker};
 use crate::Remote;
 use crate::connection::client::Client;
 use crate::connection::typed::Job;
-use crate::error::Failure;
+use crate::error::{Failure, Kind};
 use crate::jobs::groups::{Selection, without_checks};
 use crate::jobs::job_list::{Fields, filtered};
 use crate::jobs::wait::warn_of_unused_time;
@@ -31,6 +32,9 @@ pub async fn run(client: &Client, selection: &Selection, by_worker: bool, remote
         checks.extend(bill::checks_of(&jobs, client, *list).await?);
     }
     let all = bill::distinct(&jobs, &checks);
+    if let Some(job) = all.iter().find(|job| job.state == JobState::Completed && bill::billed(job).is_none()) {
+        return Err(Failure::new(Kind::Failed, format!("the node does not tell what job {} owes", job.id())));
+    }
     batch_warnings::warn_of_rounding(&all, client).await;
     let bill = Bill::sum(&all);
     let mut shown = json!(bill);

@@ -1,6 +1,7 @@
 //! The idempotency keys of an update's jobs. Equal updates that run at once get the same jobs.
 //!
-//! A key follows from the tag, the revision of its list, the input's name and a counter. An unfinished update may have
+//! A key follows from the client, the tag, the revision of its list, the input's name and a counter. Without the client,
+//! a node would answer with the jobs of an update that had no token. An unfinished update may have
 //! used a key for other work, or for a job that has failed since. Then the counter is raised.
 
 use std::collections::BTreeSet;
@@ -25,7 +26,8 @@ impl<'a> Keys<'a> {
     pub fn new(members: &'a Members<'a>, sender: &'a Sender<'a>) -> Self {
         let revision = members.revision.map_or_else(|| clock::uuid().to_string(), |revision| revision.to_string());
         let seen = members.jobs.iter().map(|job| job.id.as_str()).collect();
-        Self { sender, base: format!("update\n{}\n{revision}", members.tag), seen }
+        let client = members.own.as_deref().unwrap_or_default();
+        Self { sender, base: format!("update{client}\n{}\n{revision}", members.tag), seen }
     }
 
     pub async fn send(&self, item: &Item) -> Result<Job, Failure> {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::connection::client::{Call, Client};
 use crate::connection::typed::Job;
-use crate::error::Failure;
+use crate::error::{Failure, Kind};
 use crate::jobs::batch::Lists;
 use crate::jobs::job_list::{Fields, filtered};
 use crate::terminal::output::say;
@@ -22,7 +22,7 @@ pub(super) struct Members<'a> {
     client: &'a Client,
     pub tag: &'a str,
     /// The name of the client.
-    own: Option<String>,
+    pub own: Option<String>,
     /// `None` below feature level 7.
     pub revision: Option<u64>,
     /// The present members, and the former ones that can return; the oldest first.
@@ -54,7 +54,13 @@ impl<'a> Members<'a> {
 
     async fn own_jobs(&self, state: &str, fields: Fields) -> Result<Vec<Job>, Failure> {
         let mut jobs = filtered(self.client, ("tag", self.tag), ("state", state), fields).await?;
-        jobs.retain(|job| job.client == self.own && job.source == "api");
+        jobs.retain(|job| job.client == self.own);
+        if let Some(job) = jobs.iter().find(|job| job.source.is_empty() || job.input.sha256.is_empty()) {
+            let message =
+                format!("nothing runs, because the node does not tell the input or source of job {}", job.id());
+            return Err(Failure::new(Kind::Failed, message));
+        }
+        jobs.retain(|job| job.source == "api");
         Ok(jobs)
     }
 
