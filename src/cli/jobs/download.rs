@@ -22,7 +22,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use crate::Remote;
 use crate::connection::client::{Client, fresh, job_path};
 use crate::connection::typed::Typed;
-use crate::error::{Failure, Kind, cannot};
+use crate::error::{Failure, Kind, cannot, printable};
 use crate::terminal::output;
 use crate::terminal::terminal_text::indented;
 
@@ -190,7 +190,7 @@ impl Wanted {
         if found == self.sha256 {
             return Ok(());
         }
-        let message = format!("the output has the digest {found}, but the worker signed {}", self.sha256);
+        let message = format!("the output has the digest {found}, but the worker signed {}", printable(&self.sha256));
         Err(Failure::new(Kind::Failed, message).hint("do not use it; try another node, or submit the job again"))
     }
 

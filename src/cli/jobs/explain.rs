@@ -146,11 +146,11 @@ fn sentences(answer: &Explanation) -> Vec<String> {
         Some(first),
         Some(reason(answer)),
         handed_back(answer),
-        award(answer),
+        award(answer).as_deref().map(printable),
         trial(answer),
         left_out(answer),
         queue_position(answer).filter(|_| !is_place_needless),
-        answer.price.as_ref().map(|offer| amounts::in_text(&price(offer))),
+        answer.price.as_ref().map(|offer| amounts::in_text(&printable(&price(offer)))),
     ];
     told.into_iter().flatten().chain(changes).chain(leader(answer)).collect()
 }

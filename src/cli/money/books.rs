@@ -206,7 +206,7 @@ async fn list(
 ) -> Result<(), Failure> {
     let Some(answer) = read(nodes, call, format, remote).await? else { return Ok(()) };
     table(answer[items].as_array().cloned().unwrap_or_default(), columns, currency::of(&answer["currency"]))?;
-    if let Some(amount) = answer["unassigned"].as_str().filter(|amount| *amount != "0") {
+    if let Some(amount) = answer["unassigned"].as_str().filter(|amount| *amount != "0").map(crate::error::printable) {
         say(&format!("warning: the list is full, and further payees have earned {amount} in the smallest unit"));
     }
     Ok(())
