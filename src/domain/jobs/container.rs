@@ -76,10 +76,6 @@ impl Container {
     pub fn judge(&self, args: &[String]) -> Self {
         Self { args: args.to_vec(), outputs: false, ..self.clone() }
     }
-
-    pub fn has_digest(&self) -> bool {
-        self.image.contains('@')
-    }
 }
 
 /// The time for the pull of an image, before the job's own timeout begins. A client with a large image and slow workers
