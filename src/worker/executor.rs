@@ -257,7 +257,8 @@ impl Failure {
     fn outgrew_disk() -> Self {
         Self::retryable(
             "output_too_large",
-            "the job's files have outgrown the disk space that this worker's owner offers",
+            "the job's files have outgrown the disk space that this worker's owner offers; a job that saves while it \
+             runs needs room for them twice",
         )
     }
 

@@ -1,4 +1,4 @@
-//! A disk that is really full: the node's data directory is on a small file system.
+//! A disk that is really full: the data directory of a node or a worker is on a small file system.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -87,4 +87,26 @@ async fn a_node_with_a_full_disk_stops_and_restarts_with_every_job() {
     let after = cluster.client.submit(0, &cluster.client.mark(0.0)).await;
     cluster.client.ended(0, &after.id, secs(60)).await;
     cluster.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_keeps_a_model_that_fits_only_once_on_its_workers_disk() {
+    if std::env::var_os("CIRO_TEST_NO_MOUNT").is_some() {
+        return;
+    }
+    let mut cluster = Cluster::start(1, 0).await;
+    let on_small_disk =
+        r#"for data; do :; done; mkdir -p "$data"; mount -t tmpfs -o size=60m tmpfs "$data"; exec "$@""#;
+    let train = "head -c 34000000 /dev/zero >$0/model; exit $CIRO_JOB_NAME";
+    cluster.add_worker_through(
+        &["/usr/bin/unshare", "--mount", "sh", "-ec", on_small_disk, "sh"],
+        &format!("[jobs.work]\ncommand = ['sh', '-c', '{train}', '{{outputs}}']\ncheckpoints = true\n"),
+    );
+    for (exit_code, state) in [("0", "completed"), ("1", "failed")] {
+        let run = json!({"project": "nets", "command": "train"});
+        let fields = json!({"name": exit_code, "run": run, "save_every_secs": 600, "retry": {"max_attempts": 1}});
+        cluster.submit_batch(state, 1, fields).await;
+        let job = cluster.until_ended(state, secs(120)).await.remove(0);
+        assert!(job["state"] == state && job["saved"]["size"].as_u64() > Some(34_000_000), "{job}");
+    }
 }

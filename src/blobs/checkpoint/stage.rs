@@ -4,9 +4,10 @@
 //!
 //! * A file is copied only if it has changed, and its earlier copy goes first unless an archive still reads it.
 //! * A file that is being rewritten keeps its earlier copy. Without one it is left out.
+//! * After the job's end, a copy is a hard link if the file system allows that. So the last save needs no room.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -44,6 +45,7 @@ pub struct Stage {
     looks: BTreeMap<PathBuf, Look>,
     open_files: OpenFiles,
     copies_made: u64,
+    has_job_ended: bool,
 }
 
 struct Version {
@@ -90,7 +92,13 @@ impl Stage {
     pub fn create(directory: PathBuf, interval: Duration) -> Result<Self, Error> {
         ciro_base::files::make_directory(&directory).map_err(at(&directory))?;
         let (versions, looks, open_files) = Default::default();
-        Ok(Self { directory: Arc::new(Directory(directory)), interval, versions, looks, open_files, copies_made: 0 })
+        let directory = Arc::new(Directory(directory));
+        Ok(Self { directory, interval, versions, looks, open_files, copies_made: 0, has_job_ended: false })
+    }
+
+    /// The caller promises that nothing writes to the job's files any more.
+    pub fn note_end_of_job(&mut self) {
+        self.has_job_ended = true;
     }
 
     /// `writing` gets the name and the inode of each file.
@@ -209,11 +217,27 @@ impl Stage {
         self.copies_made += 1;
         let (directory, is_executable) = (Arc::clone(&self.directory), about.mode() & 0o100 != 0);
         let copy = Copy { directory, number: self.copies_made, size: about.len(), is_executable };
+        if self.has_job_ended && link(path, about, &copy.path())? {
+            return Ok(Arc::new(copy));
+        }
         if archive::copy(&mut open(path)?.take(copy.size), &mut File::create_new(copy.path())?, stop)? < copy.size {
             return Err(io::Error::other("it changed while it was read"));
         }
         Ok(Arc::new(copy))
     }
+}
+
+/// Returns whether `to` is now the listed file. If it is not, it does not exist.
+fn link(path: &Path, listed: &Metadata, to: &Path) -> io::Result<bool> {
+    if fs::hard_link(path, to).is_err() {
+        return Ok(false);
+    }
+    let linked = to.symlink_metadata()?;
+    let is_same = linked.is_file() && (linked.ino(), linked.len()) == (listed.ino(), listed.len());
+    if is_same && open(to).is_ok() {
+        return Ok(true);
+    }
+    fs::remove_file(to).map(|()| false)
 }
 
 fn open(path: &Path) -> io::Result<File> {

@@ -73,6 +73,24 @@ fn bytes(packed: &Packed) -> Vec<u8> {
     packed.read(0..packed.size()).unwrap()
 }
 
+#[test]
+fn only_the_save_after_the_end_takes_no_room_and_it_outlives_the_jobs_directory() {
+    use std::os::unix::fs::MetadataExt as _;
+    let mut job = Job::new(tempdir().unwrap(), Duration::from_secs(60));
+    let names_of_model = |job: &Job| job.path("model").metadata().unwrap().nlink();
+    job.append("model", "first");
+    let earlier = job.pack(&[]).0;
+    assert_eq!(names_of_model(&job), 1);
+
+    job.append("model", " and last");
+    job.stage.note_end_of_job();
+    let last = job.pack(&[]).0;
+    assert_eq!(names_of_model(&job), 2);
+    drop(job.root);
+    let model = |packed| unpacked(&bytes(packed)).unwrap().remove(Path::new("model")).unwrap().unwrap().0;
+    assert_eq!([model(&earlier), model(&last)], [&b"first"[..], b"first and last"]);
+}
+
 /// Restores into `outputs` of a new directory, and checks that nothing else was written and no link leads outside.
 fn restored(archive: &[u8]) -> (TempDir, PathBuf) {
     let outside = tempdir().unwrap();

@@ -160,15 +160,14 @@ pub(super) async fn run(
     let end = saver.during(&mut processes, run).await;
     let is_interrupted =
         matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving(work));
-    if is_interrupted || matches!(end, RunEnd::Failed(status) if saver.saves_after_exit(shell_code(status))) {
-        saver.save_before_signal(&mut processes).await;
-    }
+    let saves = is_interrupted || matches!(end, RunEnd::Failed(status) if saver.saves_after_exit(shell_code(status)));
+    let lacks_save = saves && !saver.save_before_signal(&mut processes).await;
     // The worker cannot write a small file of its own on a full disk.
     let is_disk_broken = matches!(end, RunEnd::Failed(_)) && !note.write().await;
     let may_write = is_interrupted && !matches!(end, RunEnd::Stopped(Cause::TooLarge));
     let grace = if may_write { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
     let (exit_code, was_killed) = running.end(grace, program, work).await;
-    if is_interrupted {
+    if is_interrupted || lacks_save {
         saver.save_ended(exit_code, was_killed).await;
     } else if matches!(end, RunEnd::Succeeded(None)) {
         saver.save_unless_in_result(extras::result_limit(work, sink.max).0).await;

@@ -246,13 +246,16 @@ impl<'a> Saver<'a> {
         Ok(saved)
     }
 
-    /// The job stays paused, so that it begins no write before SIGTERM reaches it.
-    pub async fn save_before_signal(&mut self, job: &mut impl Pausable) {
-        let Some(every) = self.work.extras.save_every else { return };
+    /// The job stays paused, so that it begins no write before SIGTERM reaches it. Returns false if its files could not
+    /// be packed.
+    pub async fn save_before_signal(&mut self, job: &mut impl Pausable) -> bool {
+        let Some(every) = self.work.extras.save_every else { return true };
         let never = pin!(std::future::pending::<std::convert::Infallible>());
         let Ok(listing) = self.pause_when_quiet(job, (every / 10).min(LAST_WAIT_MAX), never).await;
         let saved = async { self.save(listing?, Occasion::Usual).await }.await;
+        let is_packed = saved.is_ok();
         self.report(saved).await;
+        is_packed
     }
 
     /// Whether the files of a program that has failed are saved. A run's are also after a signal that asks it to end,
@@ -277,7 +280,7 @@ impl<'a> Saver<'a> {
             // The lines that a log has so far are better than no file.
             self.incomplete = doubtful.extract_if(.., |name| !self.has_version_of(name)).collect();
         }
-        self.save_now(doubtful, Occasion::Usual).await;
+        self.save_after_end(doubtful, Occasion::Usual).await;
     }
 
     fn has_version_of(&self, name: &Path) -> bool {
@@ -303,7 +306,7 @@ impl<'a> Saver<'a> {
         if self.work.extras.takes_parts && self.place.write(is_needed).await.unwrap_or(false) {
             self.work.extras.checkpoints_to.iter().for_each(|to| to.has_final.store(true, Ordering::Relaxed));
             self.until_copied().await;
-            self.save_now(BTreeSet::new(), Occasion::Final).await;
+            self.save_after_end(BTreeSet::new(), Occasion::Final).await;
             // A run's result is small, and must be on the disk if this save has to wait.
             if !self.work.extras.is_run {
                 self.until_copied().await;
@@ -311,9 +314,10 @@ impl<'a> Saver<'a> {
         }
     }
 
-    async fn save_now(&mut self, doubtful: BTreeSet<PathBuf>, occasion: Occasion) {
+    async fn save_after_end(&mut self, doubtful: BTreeSet<PathBuf>, occasion: Occasion) {
         if self.work.extras.save_every.is_some() {
             let listing = self.list(vec![], doubtful).await;
+            self.stage.lock().iter_mut().for_each(Stage::note_end_of_job);
             let saved = async { self.save(listing?, occasion).await }.await;
             self.report(saved).await;
         }
