@@ -31,6 +31,11 @@ const CACHE_MAX_MB: i64 = 1 << 20;
 /// The lowest value of `outputs.store_bytes` that holds an output of the usual limit.
 const OUTPUTS_MIN_MB: i64 = 100;
 
+const NO_RUNS: &str = "warning: this worker will get no `ciro run` and no functions, because it has no container engine. \
+                       Install podman, or add --run-here. Then repeat this command with --overwrite and the same answers";
+
+const OVERWRITE: &str = "edit it, or set --overwrite, which keeps none of its prices and settings";
+
 const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,7 +60,7 @@ pub(super) fn run(args: &Args, flags: &Setup) -> Result<(), Failure> {
         return start_service(&answers);
     }
     let Answers { config, settings, engine, market, .. } = &answers;
-    let of_money = if market.has_money() { settings.money_warnings() } else { vec![] };
+    let of_money = if market.has_money() { settings.money_warnings(market.is_unit) } else { vec![] };
     let of_unit = settings.price_list.unit_warning(market.currency.as_ref());
     for warning in settings.all_warnings().into_iter().chain(of_money).chain(of_unit) {
         say(&format!("warning: {warning}"));
@@ -102,12 +107,16 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     let has_gpus = ask_share(&mut interview, flags)?;
     interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus))?;
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
-    propose_keep_warm(&mut interview, engine.is_some() || flags.run_here);
+    let runs_client_code = engine.is_some() || flags.run_here;
+    propose_keep_warm(&mut interview, runs_client_code);
     ask_disk(&mut interview, flags, &data_dir)?;
     ask_downloads(&mut interview, flags)?;
     ollama::ask(&mut interview, flags, &market, skips_money, &runtime)?;
     job_types::ask_ssh(&mut interview, flags)?;
     let settings = interview.draft.check().map_err(Failure::usage)?;
+    if purpose != Purpose::Setup && flags.run.is_none() && !runs_client_code {
+        say(NO_RUNS);
+    }
     if cluster.needs_invitation && settings.invitation.is_none() {
         say(
             "The cluster is closed. Ask its operator for an invitation, and use it with `ciro-worker join --overwrite`.",
@@ -185,7 +194,7 @@ fn places(args: &Args, flags: &Setup) -> Result<(PathBuf, PathBuf), Failure> {
         false => std::path::absolute(args.config.clone().map_or_else(places::own_config, Ok)?)?,
     };
     if config.exists() && !flags.overwrite && (!flags.service || package_service::has_run()) {
-        return Err(Failure::usage(format!("{} exists", config.display())).hint("edit it, or set --overwrite"));
+        return Err(Failure::usage(format!("{} exists", config.display())).hint(OVERWRITE));
     }
     let data_dir = if flags.service { places::PACKAGE_DATA_DIR.into() } else { data_dir(args, &config)? };
     Ok((config, data_dir))

@@ -88,7 +88,9 @@ fn running(status: &Status) -> Vec<String> {
         let limit = if job.metered { "up to " } else { "" };
         let unsettled = if job.settled { "" } else { ", unsettled" };
         let price = status.market.show(job.price);
-        lines.push(format!("{} {}, {}, for {limit}{price}{unsettled}", job.id, job.r#type, duration(job.running_secs)));
+        let name = job.name.as_ref().map(|name| format!(", named {name:?}")).unwrap_or_default();
+        let time = duration(job.running_secs);
+        lines.push(format!("{} {}, {time}, for {limit}{price}{unsettled}{name}", job.id, job.r#type));
     }
     lines
 }
@@ -129,7 +131,8 @@ fn earnings(status: &Status) -> Vec<String> {
         return vec!["no coordinator reports them now".to_owned()];
     };
     let [paid, owed, held] = [paid, owed, held].map(|amount| status.market.show(amount));
-    let mut lines = vec![format!("{paid} paid, {owed} owed, {held} held for checks")];
+    let mut lines = Vec::from_iter(by_hand.map(|amounts| paid_by_hand(&status.market, amounts)));
+    lines.push(format!("{paid} paid, {owed} owed, {held} held for checks"));
     let others = [
         (parked, "of the owed amount is parked: ask the operator"),
         (unsettled, "for unsettled jobs, which the cluster does not pay"),
@@ -140,7 +143,6 @@ fn earnings(status: &Status) -> Vec<String> {
             .filter(|(amount, _)| amount.0 > 0)
             .map(|(amount, what)| format!("{} {what}", status.market.show(*amount))),
     );
-    lines.extend(by_hand.map(|amounts| paid_by_hand(&status.market, amounts)));
     lines.extend(next_payout.map(|next| payout(status, next)));
     lines.extend(last_payment.map(|hash| format!("last payment {hash}")));
     lines

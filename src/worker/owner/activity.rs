@@ -79,6 +79,7 @@ impl Ask {
 
 pub(crate) struct Running {
     pub kind: String,
+    pub name: Option<String>,
     pub price: Price,
     pub payment: Payment,
     /// Set for a job with checkpoints.
@@ -102,6 +103,7 @@ impl Running {
         let preemptible = save.map(|save| Arc::new(Preemptible { save, must_stop: AtomicBool::new(false) }));
         Self {
             kind: kind.clone(),
+            name: extras.name.clone(),
             price,
             payment,
             preemptible,

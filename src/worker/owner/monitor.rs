@@ -67,12 +67,15 @@ struct Typed {
     hours: String,
     warnings: Vec<String>,
     money_warnings: Vec<String>,
+    /// Those of them that hold if the operator pays by hand.
+    warnings_by_hand: Vec<String>,
 }
 
 impl Typed {
     fn of(settings: &Settings) -> Self {
         let (price_list, hours) = (settings.price_list.clone(), settings.owner.hours.describe());
-        Self { price_list, hours, warnings: settings.all_warnings(), money_warnings: settings.money_warnings() }
+        let (money_warnings, warnings_by_hand) = (settings.money_warnings(false), settings.money_warnings(true));
+        Self { price_list, hours, warnings: settings.all_warnings(), money_warnings, warnings_by_hand }
     }
 }
 
@@ -108,12 +111,17 @@ impl Monitor {
         })
     }
 
+    fn money_warnings<'t>(&self, typed: &'t Typed) -> &'t [String] {
+        let is_paid_by_hand = self.currency.borrow().is_some() && !self.has_token.load(Ordering::Relaxed);
+        if is_paid_by_hand { &typed.warnings_by_hand } else { &typed.money_warnings }
+    }
+
     pub fn warnings(&self) -> Vec<String> {
         let typed = self.typed.lock();
         let of_unit = typed.price_list.unit_warning(self.currency.borrow().as_ref());
         let of_engine = self.started_parts.get().and_then(|(_, runner)| runner.executor.engine_warning());
         let others = [of_unit, self.share.weight_problem(), of_engine, self.activity.lock().awake_problem.clone()];
-        let of_money = typed.money_warnings.iter().filter(|_| self.has_money.load(Ordering::Relaxed));
+        let of_money = self.money_warnings(&typed).iter().filter(|_| self.has_money.load(Ordering::Relaxed));
         typed
             .warnings
             .iter()
@@ -242,10 +250,11 @@ impl Monitor {
 
     /// A node that is still starting may know no token, so the last one stays.
     fn learn_currency(&self, market: &mut Market) {
-        if market.has_money() && !self.has_money.swap(true, Ordering::Relaxed) {
-            self.typed.lock().money_warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        }
+        let has_money = market.has_money();
         self.replace_currency(market.currency.take(), !market.is_unit);
+        if has_money && !self.has_money.swap(true, Ordering::Relaxed) {
+            self.money_warnings(&self.typed.lock()).iter().for_each(|warning| tracing::warn!("{warning}"));
+        }
         market.currency = self.currency.borrow().clone();
         market.is_unit = market.currency.is_some() && !self.has_token.load(Ordering::Relaxed);
     }
@@ -295,6 +304,7 @@ fn running_jobs(activity: &Activity) -> Vec<RunningJob> {
     let jobs = activity.running.iter().map(|((id, _), job)| RunningJob {
         id: *id,
         r#type: job.kind.clone(),
+        name: job.name.clone(),
         running_secs: job.since.elapsed().as_secs(),
         saves: job.preemptible.is_some(),
         run: job.is_run,

@@ -93,6 +93,9 @@ pub struct Cause {
 pub struct RunningJob {
     pub id: JobId,
     pub r#type: String,
+    /// The label that its client has chosen.
+    #[serde(default)]
+    pub name: Option<String>,
     pub running_secs: u64,
     pub price: Price,
     pub settled: bool,

@@ -87,11 +87,12 @@ impl Settings {
         own.chain(self.doubt_about_address()).collect()
     }
 
-    /// The reasons for which this worker would earn nothing in a cluster that has money.
-    pub fn money_warnings(&self) -> Vec<String> {
+    /// The reasons for which this worker would earn nothing in a cluster that has money. An operator who pays by hand
+    /// needs no address.
+    pub fn money_warnings(&self, is_paid_by_hand: bool) -> Vec<String> {
         let unpaid =
             "this worker has no payout address, so it gets no jobs that are paid on chain: set worker.payout_address";
-        let unpaid = self.capabilities.payout_address.is_none().then(|| unpaid.to_owned());
+        let unpaid = (self.capabilities.payout_address.is_none() && !is_paid_by_hand).then(|| unpaid.to_owned());
         self.price_list.warning().into_iter().chain(unpaid).collect()
     }
 
