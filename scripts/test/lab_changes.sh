@@ -22,7 +22,7 @@ shows() {
 a_budget_binds_all_tokens() {
   local line token submit='ciro-coordinator job submit --type sha256 --payload'
   step 'a person with 1 EUR and two tokens'
-  line=$(as_person server.example "$(lab_guide 'Give a budget' | sed 's/20EUR/1EUR/; s/10EUR/0.25EUR/')" | grep ^ciro_j_) &&
+  line=$(as_person server.example "$(lab_guide 'Give a budget' | sed 's/--client-only//; s/20EUR/1EUR/; s/10EUR/0.25EUR/')" | grep ^ciro_j_) &&
     token=$(as_person server.example 'sudo ciro-coordinator --local token create --name cy --can submit') &&
     as_person pc-4 "sudo ciro-worker join $line --run sha256 --price 0.25EUR --yes; ciro-coordinator login $line" &&
     on_pcs 'sudo ciro-worker pause' || return

@@ -7,6 +7,7 @@ use ciro_domain::access::Invitation;
 use serde_json::{Value, json};
 
 use crate::harness::cluster::{Cluster, WITH_TOKENS};
+use crate::harness::programs::run;
 use crate::strangers::config;
 use crate::{secs, until};
 
@@ -87,6 +88,24 @@ async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() 
     assert_eq!(login.unwrap().code(), "invitation_revoked");
     cluster.expect("invite ben", 0, "has had jobs");
     cluster.expect("invite Ben", 0, "only in case or spaces");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn people_who_would_compute_at_no_cost_are_named_and_so_is_work_that_a_removal_ends() {
+    let mut cluster = Cluster::start_with(1, 0, &[WITH_TOKENS]).await;
+    cluster.log_in().await;
+    assert!(!cluster.expect("invite ada", 0, "ciro_j_").contains("no balance"));
+    cluster.expect("balance unit EUR", 0, "such as ada");
+    cluster.expect("invite olga", 0, "balance bind olga");
+    assert!(!cluster.expect("invite cy --credit 1EUR --max-price 1EUR", 0, "ciro_j_").contains("no balance"));
+
+    let line = run(&mut cluster.local(0, &["invite", "otto", "--worker-only"]));
+    let secret = line.parse::<Invitation>().unwrap().worker.unwrap();
+    cluster.expect("worker admission closed", 0, "");
+    cluster.add_worker_with(&format!("{}[network]\ninvitation = '{secret}'\n", config(0, "sleep 600")));
+    assert_eq!(cluster.submit_with(&cluster.create_token(0, "ben", "submit"), "one").await, 201);
+    cluster.until_jobs("running", 1).await;
+    cluster.expect("uninvite otto", 0, "jobs lose their work");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -221,6 +240,6 @@ async fn the_first_update_with_a_token_runs_what_it_announces_and_its_repetition
     };
     let [without, first, second] = ["", &token, &token].map(update);
     assert!(first.contains("1 of 1 input will run") && second.contains("0 of 1 input will run"), "{first}\n{second}");
-    let id = |said: &str| said.lines().next().unwrap().to_owned();
-    assert!(id(&without) != id(&first) && id(&first) == id(&second));
+    let row = |said: &str| said.lines().nth(1).unwrap().to_owned();
+    assert!(row(&without) != row(&first) && row(&first) == row(&second), "{without}\n{first}\n{second}");
 }

@@ -195,14 +195,19 @@ impl BalanceBody {
     }
 }
 
+/// A client's name for a header.
+pub(super) fn plain_name(client: &str) -> &str {
+    let is_plain = client.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
+    if is_plain { client } else { "CLIENT" }
+}
+
 /// The text fits into a header.
 pub(super) fn warning_of_tokens(state: &State, client: &str) -> Option<String> {
-    let is_plain = client.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
-    let name = if is_plain { client } else { "CLIENT" };
+    let name = plain_name(client);
     let level = if state.level() < LEVEL_7 { ", which needs feature level 7" } else { "" };
     state.can_ignore_balance(client).then(|| {
         format!(
-            "the client has a token or an invitation whose jobs its balance does not limit, and for which owners earn \
+            "the client has a token or an invitation whose jobs no balance limits, and for which owners earn \
              nothing. To change that, an administrator runs `balance bind {name} --max-price AMOUNT`{level}"
         )
     })

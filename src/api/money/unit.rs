@@ -1,5 +1,7 @@
 //! `/balances/unit`: the currency of a cluster without a chain. It only labels the stored numbers.
 
+use std::collections::BTreeSet;
+
 use ciro_domain::access::AccessError;
 use ciro_domain::money::books::{BooksCommand, is_chain_token};
 use ciro_domain::money::currency::{Currency, USUAL_DECIMALS};
@@ -10,7 +12,7 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::BODY_MAX;
-use super::balances::write;
+use super::balances::{plain_name, write};
 use crate::access::{Need, within};
 use crate::decode::{self, Int};
 use crate::problem::Problem;
@@ -18,6 +20,9 @@ use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
 use ciro_bodies::currency::CurrencyBody;
+
+/// The most clients that a warning names.
+const NAMED_MAX: usize = 10;
 
 const DECIMALS_MAX: u64 = 18;
 
@@ -88,5 +93,19 @@ async fn name(api: Api, request: Request) -> Result<Response, Problem> {
         return Err(Rejection::Access(AccessError::BooksRefused(why.to_owned())).into());
     }
     write(&api, BooksCommand::NameUnit { unit, relabel }).await?;
-    respond::json(&answer)
+    Ok(respond::with_warning(respond::json(&answer)?, api.client().read(warning_of_unbound)))
+}
+
+/// Names some of the clients that were there before the unit, and still compute at no cost.
+fn warning_of_unbound(state: &State) -> Option<String> {
+    let with_token = state.access().tokens().map(|token| &*token.client);
+    let clients = BTreeSet::from_iter(with_token.chain(state.access().tickets().map(|ticket| &*ticket.name)));
+    let unbound = clients.into_iter().filter(|client| state.can_ignore_balance(client));
+    let names = Vec::from_iter(unbound.take(NAMED_MAX).map(plain_name)).join(", ");
+    (!names.is_empty()).then(|| {
+        format!(
+            "no balance limits the jobs of some clients, such as {names}, and owners earn nothing for them. To change \
+             that, run `balance bind CLIENT --max-price AMOUNT`"
+        )
+    })
 }

@@ -3,6 +3,7 @@
 use std::io::{IsTerminal as _, Write as _};
 
 use ciro_bodies::access::{AdmissionBody, AuditBody, TicketBody, TicketList, TokenBody};
+use ciro_bodies::job::JobList;
 
 use super::token::tokens;
 use crate::Remote;
@@ -33,7 +34,7 @@ const GRANTS: &[&str] = &[
 pub struct Args {
     /// The name that was invited
     name: String,
-    /// Do not ask before an administrator's token is revoked
+    /// Do not ask before an administrator's token is revoked, or jobs lose their worker
     #[arg(long, short)]
     yes: bool,
 }
@@ -46,6 +47,7 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     let grants = grants_of(&client, name).await?;
     let lines = client.read::<TicketList>(&fresh("/invitations")).await?.body.invitations;
     let takes_admins = confirm_admins(&own, args.yes)?;
+    confirm_busy(&busy_workers(&client, &lines, name).await?, args.yes)?;
     let call = Call::delete(format!("/invitations/{}", segment(name)));
     client.call(&call.query_if("admins", takes_admins.then_some(true))).await?;
     check_revoked(&client, name).await?;
@@ -77,6 +79,39 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
         );
     }
     Ok(())
+}
+
+/// The person's workers that run jobs now.
+async fn busy_workers(client: &Client, lines: &[TicketBody], name: &str) -> Result<Vec<String>, Failure> {
+    let own = lines.iter().filter(|line| line.role == "worker" && line.state == "used" && line.name == name);
+    let mut busy = vec![];
+    for worker in own.filter_map(|line| line.used_by.as_deref()) {
+        let call = fresh("/jobs").query("worker", worker).query("state", "running").query("limit", 1);
+        if !client.read::<JobList>(&call).await?.jobs.is_empty() {
+            busy.push(printable(worker));
+        }
+    }
+    Ok(busy)
+}
+
+/// A script is not asked.
+fn confirm_busy(workers: &[String], is_confirmed: bool) -> Result<(), Failure> {
+    if workers.is_empty() {
+        return Ok(());
+    }
+    say(&format!("warning: jobs lose their work since their last save, because they run on {}", workers.join(", ")));
+    if is_confirmed || !std::io::stdin().is_terminal() || is_answered_yes("Type yes to end them now: ")? {
+        return Ok(());
+    }
+    Err(Failure::usage("the answer was not yes. Nothing was changed")
+        .hint("run `worker drain ID`, and repeat this command when the worker's jobs have ended"))
+}
+
+fn is_answered_yes(question: &str) -> std::io::Result<bool> {
+    write!(std::io::stderr(), "{question}")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim() == "yes")
 }
 
 /// A machine may have joined again with another person's line. The removed person may still have its key.
@@ -119,12 +154,7 @@ fn confirm_admins(tokens: &[Typed<TokenBody>], is_confirmed: bool) -> Result<boo
         return Ok(!admins.is_empty());
     }
     let finding = format!("this client has tokens with the right admin: {}", admins.join(", "));
-    let mut answer = String::new();
-    if std::io::stdin().is_terminal() {
-        write!(std::io::stderr(), "{finding}\nType yes to revoke them too: ")?;
-        std::io::stdin().read_line(&mut answer)?;
-    }
-    if answer.trim() == "yes" {
+    if std::io::stdin().is_terminal() && is_answered_yes(&format!("{finding}\nType yes to revoke them too: "))? {
         return Ok(true);
     }
     Err(Failure::usage(format!("{finding}. Nothing was changed")).hint("add --yes to revoke them too"))

@@ -60,10 +60,12 @@ impl State {
         self.binding(ClientId::of(&self.access.token(token)?.client))
     }
 
-    /// Whether the client has a balance, and a token or an open invitation whose jobs are not paid from it.
+    /// Whether the client has a token or an open invitation whose jobs no balance pays, although the client has a
+    /// balance or the books have a unit.
     pub fn can_ignore_balance(&self, client: &str) -> bool {
         let id = ClientId::of(client);
-        if !self.ledger.totals.contains(&id) || self.binding(id).is_some() {
+        let should_pay = self.ledger.totals.contains(&id) || self.books().unit().is_some();
+        if !should_pay || self.binding(id).is_some() {
             return false;
         }
         let mut valid = self.access.tokens_of(client).filter(|token| token.ended_at(self.now).is_none());
