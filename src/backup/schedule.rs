@@ -162,7 +162,9 @@ pub fn save(path: &Path, fill: impl FnOnce(&mut File) -> io::Result<Written>) ->
 }
 
 fn with_context(what: &str, path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{what} {}: {error}", path.display()))
+    let is_read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
+    let fix = if is_read_only { "; a service of systemd needs this directory in ReadWritePaths=" } else { "" };
+    io::Error::new(error.kind(), format!("{what} {}: {error}{fix}", path.display()))
 }
 
 /// Checks that the disk has space for `bytes` and the configured reserve.

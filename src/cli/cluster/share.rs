@@ -125,7 +125,11 @@ fn show_all(shares: &SharesBody) -> Result<(), Failure> {
     table("Workers", &headings, &shares.workers, worker)?;
     say_omitted(shares.workers_omitted, "worker");
     table("Queue", &["ahead", "job", "name", "client", "GPUs", "CPUs", "preemptible"], &shares.queue, place)?;
-    say_omitted(shares.waiting.saturating_sub(shares.queue.len()), "waiting job");
+    let unlisted = shares.waiting.saturating_sub(shares.queue.len());
+    if unlisted > 0 {
+        let jobs = counted(unlisted, "waiting job");
+        say(&format!("not listed: {jobs}, perhaps for a limit. `job list --state pending` has the reasons"));
+    }
     Ok(())
 }
 

@@ -74,7 +74,8 @@ pub async fn payee(client: &Client, text: &str) -> Result<String, Failure> {
     }
     let mut found = client.call(&fresh("/payouts")).await?.body["payees"].as_array().cloned().unwrap_or_default();
     found.retain(|payee| payee["worker_name"] == text || is_part(&payee["payee"], text));
-    only("payee", text, &found, "payee")
+    let hint = "`payout list` has the payees, and `invite --list` says whose workers they are";
+    only("payee", text, &found, "payee").map_err(|failure| failure.hint(hint))
 }
 
 /// `digits` are a digest or its start, without `0x`.

@@ -16,6 +16,17 @@ const COLUMNS: &[(&str, &str)] = &[
     ("outcome", "outcome"),
 ];
 
+/// A narrow terminal loses the last columns, and must not show a refused action as if it were done.
+const COLUMNS_ON_SCREEN: &[(&str, &str)] = &[
+    ("time", "at"),
+    ("action", "action"),
+    ("outcome", "outcome"),
+    ("target", "target"),
+    ("caller", "caller"),
+    ("number", "number"),
+    ("address", "address"),
+];
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only entries after the one with this number, to continue an export
@@ -34,5 +45,5 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     if remote.json {
         return audit.items.iter().try_for_each(|entry| output::line(&entry.to_string()));
     }
-    output::list(&audit.items, COLUMNS)
+    output::list(&audit.items, if remote.is_for_a_person() { COLUMNS_ON_SCREEN } else { COLUMNS })
 }

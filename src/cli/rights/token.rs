@@ -148,7 +148,13 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         }
         Command::Revoke { id, force } => {
             let call = Call::delete(path(&id));
-            client.call(&if force { call.query("force", true) } else { call }).await.map(drop)
+            let revoked = client.call(&call.query_if("force", force.then_some(true))).await;
+            revoked.map(drop).map_err(|failure| match failure.has_code("invalid_id") {
+                true => {
+                    failure.hint("`token list` has the ids, and `uninvite NAME` ends all tokens and lines of a person")
+                }
+                false => failure,
+            })
         }
     }
 }

@@ -77,12 +77,14 @@ fn title(kind: &str, id: &str, name: &Option<String>, current: &str) -> Result<(
 }
 
 pub fn jobs(jobs: &[Job]) -> Result<(), Failure> {
+    let has_several_clients = jobs.iter().any(|job| job.client != jobs[0].client);
     let row = |job: &Job| {
         let of_check = job.check_reason.as_deref().map(|reason| format!("its check: {}", words(reason)));
         let why = of_check.or(job.reason.as_deref().map(words)).or(failure(job).map(last_words));
         [
             Some(short_id(&job.id)),
             maybe(&job.name),
+            maybe(&job.client).filter(|_| has_several_clients),
             text(job.state.as_str()),
             why.or_else(|| raised_calls(job)),
             text(&job.r#type),
@@ -91,7 +93,7 @@ pub fn jobs(jobs: &[Job]) -> Result<(), Failure> {
             maybe(&job.worker_name).or(job.worker_id.as_deref().map(short_id)),
         ]
     };
-    table(["id", "name", "state", "reason", "type", "age", "owed", "worker"], jobs.iter().map(row))
+    table(["id", "name", "client", "state", "reason", "type", "age", "owed", "worker"], jobs.iter().map(row))
 }
 
 fn failure(job: &JobBody) -> Option<&ErrorBody> {
