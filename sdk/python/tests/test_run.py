@@ -83,6 +83,15 @@ def test_an_error_gives_its_exit_code_and_its_files_and_the_next_run_continues_w
     assert user("logs").stdout == "trained"
 
 
+def test_a_continued_run_finds_no_directory_of_earlier_data_and_is_warned_if_it_has_less(user):
+    user.write({"data/cat/1": "a", "data/dog/1": "b" * 2000})
+    user.run("sh", "-c", "ls data >classes")
+    (user.project / "data/dog").rename(user.project / "data/puppy")
+    done = user.run("--from", user.name, "ls", "data")
+    assert done.stdout.split() == ["cat", "puppy"] and "more data" not in done.stderr
+    assert "had more data" in user.run("--from", user.name, "--exclude", "data", "test", "!", "-e", "data").stderr
+
+
 def test_files_keep_the_order_of_their_times_and_an_edit_is_newer_than_an_earlier_run(user):
     user.write({"target": "AAAA", "source": "BBBB", "other": "CCCC"})
     for name, seconds in [("target", 1000), ("source", 2000), ("other", 2000)]:

@@ -313,6 +313,15 @@ def test_the_default_timeout_is_one_that_a_worker_bids_for(fields, funds, minute
     assert found.seconds == minutes * 60
 
 
+def test_the_default_memory_fits_most_workers_but_not_a_tiny_one():
+    def memory(**workers_by_size):
+        offers = [offer(ram_mb=int(size[2:]), workers=count) for size, count in workers_by_size.items()]
+        return placed({COMMAND: offers}).resources["ram_mb"]
+
+    assert memory(mb8000=11, mb64000=1) == memory(mb8000=1, mb64000=1) == 8000
+    assert memory(mb8000=1, mb64000=11) == memory(mb512=11, mb64000=1) == 12288
+
+
 def test_the_default_cpus_fit_the_limit_but_given_ones_stay():
     assert placed({COMMAND: [offer()]}, cpus_limit=1).resources["cpus"] == 1
     assert placed({COMMAND: [offer()]}, cpus_limit=6).resources["cpus"] == 4

@@ -195,8 +195,8 @@ pub(super) fn outage(state: &State, job: &Job, now: Timestamp) -> Option<String>
     Some(match has_other_worker {
         true => format!("{silence}; the attempt continues if the worker is back by {until}"),
         false if !job.may_start_again() => format!(
-            "{silence}, and the job is not resumable; it waits for that worker, at most until {until}. Cancel it to get \
-             its last save"
+            "{silence}, and the job is not resumable; it waits for that worker, at most until {until}. Its last save \
+             can be fetched now. Cancel the job only to give up the work since then"
         ),
         false => format!(
             "{silence}, and no other worker that could run the job is online; the attempt waits for either, at most \

@@ -11,6 +11,7 @@ from .._amounts import Currency, currency_of
 from .._errors import CiroError
 from .._runs import ending, fetch, shares
 from .._runs.follow import wait_text
+from .._runs.money import funds_of
 from .._runs.run import Run, own_runs, time_of
 from .._runs.screen import duration_text, plain, say
 from .._transport import Transport
@@ -44,6 +45,9 @@ async def main(arguments: argparse.Namespace) -> int:
     async with connected() as transport:
         runs, currency = await _runs(transport, arguments.all), await currency_of(transport)
         cluster, waits = await asyncio.gather(shares.shares_of(transport), _waits(transport, runs))
+        funds = await funds_of(transport, (await transport.call("GET", "/access/me")).get("prepaid", False), None)
+    if funds.available is not None:
+        say(f"you have {funds.text(funds.available)} available, and {funds.text(funds.reserved)} reserved for jobs")
     if cluster:
         _print_cluster(cluster)
     if not runs:

@@ -23,7 +23,7 @@ def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
     add("--gpus", type=_count, default=0, metavar="COUNT", help="none by default")
     add("--cpus", type=_cores, metavar="CORES", help="by default 2, or 4 with a GPU")
     add("--memory", type=_mebibytes, metavar="SIZE", help="such as 16g; by default 4g, or 12g with a GPU")
-    add("--timeout", type=_seconds, metavar="DURATION", help="such as 90m or 2d; by default at most 8h")
+    add("--timeout", type=_seconds, metavar="DURATION", help="such as 90m or 20h; by default at most 8h")
     add("--max-price", metavar="AMOUNT", help="the most that the run may cost, such as 5EUR")
     add("--trusted", action="store_true", help="use only workers that the operator trusts")
     add("--image", help="run in this container image, which needs python3")

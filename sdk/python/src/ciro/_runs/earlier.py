@@ -13,8 +13,9 @@ from . import fetch
 from .archives import Archive, archives_of, downloaded, is_gone
 from .digests import cache_directory
 from .follow import with_last_save
+from .on_worker._ciro_run.plan import DATA
 from .run import Run
-from .screen import say
+from .screen import say, size_text
 
 
 def check_trust(run: Run) -> None:
@@ -25,6 +26,20 @@ def check_trust(run: Run) -> None:
         )
         hint = "Fetch them, copy those that you trust into the project, and leave out --from."
         raise CiroError("untrusted_files", detail, hint)
+
+
+def warn_of_options(run: Run, gpus: int, shared: list[dict[str, Any]]) -> None:
+    """Without its GPU or its data, a program may still succeed."""
+    earlier_gpus = (run.job.get("resources") or {}).get("gpus", 0)
+    if earlier_gpus > gpus:
+        say(f"warning: {run.name} had --gpus {earlier_gpus}, and --from takes over no option")
+    earlier_bytes = _data_bytes(run.job["shared"])
+    if earlier_bytes > _data_bytes(shared):
+        say(f"warning: {run.name} had more data ({size_text(earlier_bytes)}), and --from does not take over --data")
+
+
+def _data_bytes(shared: list[dict[str, Any]]) -> int:
+    return sum(int(item["size"]) for item in shared if item["name"].startswith(DATA))
 
 
 async def start_from(transport: Transport, run: Run) -> dict[str, Any]:

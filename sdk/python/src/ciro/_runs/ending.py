@@ -23,7 +23,7 @@ _LOST = ("worker_lost", "worker_restarted", "worker_forgot", "lease_expired", "l
 _KILLED = 137
 _TAIL_BYTES = 4096
 _SIGNALS = {134: "SIGABRT", 135: "SIGBUS", _KILLED: "SIGKILL", 139: "SIGSEGV", 128 + signal.SIGILL: "SIGILL"}
-_CONTINUE = "`ciro run --from {name} COMMAND` continues from its files."
+_CONTINUE = "`ciro run --from {name} OPTIONS COMMAND` continues from its files."
 
 
 class Outcome(NamedTuple):
@@ -75,7 +75,7 @@ def tell_end(run: Run, currency: Currency) -> Outcome:
     owed = int(run.job["owed"] or 0)
     say(f"{run.name} {outcome.phrase}{where}, and cost {currency.text(owed) if owed else 'nothing'}")
     if run.attempt > 1 and seconds is not None:
-        say(f"that was attempt {run.attempt}; `ciro-coordinator job explain {run.id}` has the earlier ones")
+        say(f"that was attempt {run.attempt}; `ciro ui {run.name}` shows the earlier ones")
     if outcome.hint:
         say(outcome.hint)
     return outcome

@@ -68,7 +68,7 @@ def tell_packages(site: RunPackages | None) -> None:
 def tell_terms(place: Placement, timeout: Timeout, funds: Funds) -> None:
     wanted = place.resources
     machine = resources_text(wanted["cpus"], wanted["ram_mb"], wanted.get("gpus", 0))
-    machine += " (no worker has more)" * place.is_reduced
+    machine += " (reduced to fit the workers)" * place.is_reduced
     if place.image:
         machine += f", in {place.image}" + " without a network" * (place.offers[0]["network"] is False)
     limit = duration_text(timeout.seconds) + (f" (limited by {timeout.limited_by})" if timeout.limited_by else "")

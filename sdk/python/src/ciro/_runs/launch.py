@@ -112,6 +112,7 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     elif options.max_price is not None:
         submission["max_price"] = str(funds.max_price)
     if start:
+        earlier.warn_of_options(start, options.wishes.gpus, submission["shared"])
         submission["resume_from"] = await earlier.start_from(transport, start)
     return Prepared(submission, funds, first_lines.on_withheld(root, files))
 

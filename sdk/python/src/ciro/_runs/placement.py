@@ -133,10 +133,19 @@ def _resources(offers: list[Offer], wishes: Wishes) -> tuple[dict[str, Any], boo
     usual_cpus, usual_ram_mb = _USUAL[wishes.gpus > 0]
     cpus = wishes.cpus or min(usual_cpus, wishes.cpus_limit or usual_cpus)
     ram_mb = wishes.ram_mb or usual_ram_mb
-    largest = max(offers, key=lambda it: min(it["cpus"] / cpus, 1) + min(it["ram_mb"] / ram_mb, 1))
-    resources = {"cpus": min(cpus, largest["cpus"]), "ram_mb": min(ram_mb, largest["ram_mb"])}
+    resources = _for_most_workers(offers, cpus, ram_mb)
     is_reduced = resources != {"cpus": cpus, "ram_mb": ram_mb}
     return resources | ({"gpus": wishes.gpus} if wishes.gpus else {}), is_reduced
+
+
+def _for_most_workers(offers: list[Offer], cpus: float, ram_mb: int) -> dict[str, Any]:
+    """What the median worker has of that. Those with less than half of what the largest would give do not count."""
+    sizes = [(min(it["cpus"], cpus), min(it["ram_mb"], ram_mb)) for it in offers for _ in range(it["workers"])]
+    sizes.sort(key=lambda size: size[0] / cpus + size[1] / ram_mb)
+    most_cpus, most_ram_mb = sizes[-1]
+    usable = [size for size in sizes if 2 * size[0] >= most_cpus and 2 * size[1] >= most_ram_mb]
+    median = usable[(len(usable) - 1) // 2]
+    return {"cpus": median[0], "ram_mb": median[1]}
 
 
 def resources_text(cpus: float, ram_mb: int, gpus: int) -> str:
@@ -164,7 +173,10 @@ def timeout(placement: Placement, wanted: int | None, funds: Funds) -> Timeout:
     offers = placement.offers
     longest = [it["max_run_secs"] or math.inf for it in offers]
     if wanted and wanted > max(longest):
-        hint = f"The workers' limits and hours allow --timeout {duration_text(max(longest))}."
+        hint = (
+            f"The workers' limits and hours allow --timeout {duration_text(max(longest))}. "
+            "Continue such a run with --from, or ask an owner to raise limits.max_run_secs."
+        )
         raise CiroError("no_worker_fits", f"no worker takes a run of {duration_text(wanted)}", hint)
     _check_money(placement, wanted or _TIMEOUT_SECS_MIN, funds)
     if wanted:

@@ -4,6 +4,7 @@ Invariants
 
 * A file that an earlier attempt has saved stays. So does one of an earlier run, unless today's code has a source file
   of that name.
+* An earlier run leaves no empty directory: it may be the rest of data that this run does not have.
 * A copy is in the list of sent files before it exists, and appears whole. So no save takes it for a result.
 """
 
@@ -18,11 +19,13 @@ import time
 from collections.abc import Iterator
 
 from .names import some
-from .plan import CODE, DATA, END, LOG, OWNER, SENT, SOURCE_SUFFIXES, TIMES
+from .plan import CODE, DATA, END, HOME, LOG, OWNER, SENT, SOURCE_SUFFIXES, TIMES
 
 
 def lay_out(files: str, outputs: str, earlier_run_ns: int | None) -> None:
     is_new_job = _take_over(outputs)
+    if is_new_job:
+        _remove_empty_directories(outputs)
     sources = dict(_files_with_directories(os.path.join(files, CODE), outputs))
     saved = {name for name in sources if os.path.lexists(os.path.join(outputs, name))}
     replaced = {name for name in saved if is_new_job and name.endswith(SOURCE_SUFFIXES)}
@@ -33,7 +36,7 @@ def lay_out(files: str, outputs: str, earlier_run_ns: int | None) -> None:
             kept.update(_link_data(os.path.join(files, name), outputs))
     if is_new_job:
         _tell("today's code replaces the earlier run's", replaced)
-        _tell("warning: these stay as the earlier run has left them, although the project has them too", kept)
+        _tell("warning: these stay as the earlier run has left them; rename the project's to use them", kept)
 
 
 def _take_over(outputs: str) -> bool:
@@ -48,6 +51,14 @@ def _take_over(outputs: str) -> bool:
     with open(mark, "w") as file:
         file.write(job)
     return True
+
+
+def _remove_empty_directories(outputs: str) -> None:
+    home = os.path.join(outputs, HOME)
+    for directory, _, _ in os.walk(outputs, topdown=False):
+        if not (directory + "/").startswith(home + "/"):
+            with contextlib.suppress(OSError):
+                os.rmdir(directory)
 
 
 def _times(files: str, earlier_run_ns: int | None) -> dict[str, int]:
