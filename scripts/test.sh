@@ -33,6 +33,7 @@ RUN=$ROOT/run/test-$$
 . scripts/test/gpus.sh
 . scripts/test/kubelet.sh
 . scripts/test/models.sh
+. scripts/test/pilot.sh
 . scripts/test/shell.sh
 
 # Every step, with the first command that runs it (the quick one, --rest, or only --all), and with its kind:
@@ -51,7 +52,7 @@ TABLE=(
   {alone,chaos,demo,ui}:rest:last
   {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
   {gpus,notebooks,model_servers,remote_shell,pools,windows}:all:last
-  {confined,manifests,kubelet,compose,brokers,packages,host,image,docs,dependencies,advisories,fuzz}:all:last
+  {confined,manifests,kubelet,compose,brokers,packages,pilot,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")
 RUST_TESTS=(unit seeds timers disks integration smoke scenarios alone) # what the name `tests` stands for
@@ -89,7 +90,7 @@ step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries && gaps_in_the_table_are_found || return
   only_last_steps_are_skipped_when_late && functions_have_names_of_their_own || return
-  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/cluster tests/wan tests/bench tests/model_image examples || return
+  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/cluster tests/wan tests/bench tests/model_image tests/pilot examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return

@@ -57,11 +57,16 @@ make_packages() {
 step_packages() {
   open_network && need_tools systemd-nspawn:systemd-container pgrep:procps && make_packages || return
   lab && one_machine && three_machines && older_build "$OLDEST" && package_upgrade && return
+  show_journals
+  return 1
+}
+
+show_journals() {
+  local machine
   for machine in "$SITE"/machines/*/; do
     say "--- $machine"
     journalctl --directory "$machine/var/log/journal" --unit 'ciro-*' --lines 25 --no-pager
   done
-  return 1
 }
 
 # boot MACHINE...: starts bare Debian systems that have the package in /root, and EXTRA_PACKAGES installed.
@@ -71,6 +76,7 @@ boot() {
     root=$SITE/machines/$machine
     mkdir -p "$SITE/machines" && cp -a "$(debian_tree "${EXTRA_PACKAGES:-}")" "$root" && cp "$DEB" "$root/root/ciro.deb" && plug_in "$machine" || return
     say "nameserver $HUB_ADDRESS" >"$root/etc/resolv.conf"
+    say '127.0.0.1 localhost' >"$root/etc/hosts"
     rm -f "$root/etc/hostname" # debootstrap copies the host's, and all machines would have that name
     systemd-nspawn --quiet --boot --register=no --keep-unit --resolv-conf=off --link-journal=no --console=passive \
       --network-namespace-path="/run/netns/$HUB-$machine" --machine="$HUB-$machine" --directory="$root" >"$root.log" 2>&1 &
