@@ -1,5 +1,6 @@
 //! A cluster is upgraded node by node under load, and downgraded again as long as its feature level allows that.
 
+mod bound;
 mod elections;
 mod people;
 mod under_way;
@@ -11,6 +12,7 @@ use ciro_domain::basics::feature_level;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
+use self::bound::BoundClient;
 use self::people::People;
 use self::under_way::UnderWay;
 use crate::harness::client::Mark;
@@ -125,7 +127,9 @@ async fn replace_release(variable: &str, first_level: u32) {
         std::env::var_os(variable).expect("a Python with the old package").into()
     });
     let under_way = if first_level >= 4 { Some(UnderWay::start(&mut cluster, first_level).await) } else { None };
-    let mut script = OldScript { program: older.join("ciro-coordinator"), python, submitted: vec![], people: None };
+    let bound = if first_level >= 7 { Some(BoundClient::start(&mut cluster).await) } else { None };
+    let program = older.join("ciro-coordinator");
+    let mut script = OldScript { program, python, submitted: vec![], people: None, bound };
     if let Some(python) = script.python.clone().filter(|_| first_level >= 6) {
         script.people = Some(People::start(&mut cluster, script.program.clone(), python).await);
     }
@@ -149,9 +153,7 @@ async fn replace_release(variable: &str, first_level: u32) {
     let job = cluster.client.in_state(0, &long.id, "running", secs(20)).await;
     assert_eq!((&job["attempt"], cluster.executions(&long.name)), (&json!(1), 1), "{job}");
 
-    if let Some(people) = script.people {
-        people.finish(&mut cluster).await;
-    }
+    script.finish(&mut cluster).await;
     if let Some(under_way) = under_way {
         under_way.finish(&mut cluster).await;
     }
@@ -180,6 +182,7 @@ struct OldScript {
     python: Option<PathBuf>,
     submitted: Vec<String>,
     people: Option<People>,
+    bound: Option<BoundClient>,
 }
 
 impl OldScript {
@@ -201,7 +204,19 @@ impl OldScript {
         if let Some(people) = &mut self.people {
             people.repeat(cluster).await;
         }
+        if let Some(bound) = &mut self.bound {
+            bound.pay(cluster).await;
+        }
         self.submitted.push(id);
+    }
+
+    async fn finish(self, cluster: &mut Cluster) {
+        if let Some(people) = self.people {
+            people.finish(cluster).await;
+        }
+        if let Some(bound) = self.bound {
+            bound.finish(cluster).await;
+        }
     }
 }
 
