@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::results::Worker;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
-const RELEASES: [&str; 5] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
+const RELEASES: [&str; 6] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
 
 /// So that a few jobs make segments and snapshots, and a node with old data writes at once.
 const SETTINGS: [(&str, &str); 3] = [
@@ -112,6 +112,20 @@ fn update_a_batch(node: &Node) {
     }
 }
 
+/// Returns the id of a preemptible run, which waits for a worker.
+async fn submit_run(node: &Node) -> String {
+    let run = json!({
+        "type": "absent",
+        "payload": "eA==",
+        "resources": {"gpus": 1},
+        "save_every_secs": 600,
+        "preemptible": true,
+        "ssh": "required",
+        "run": {"project": "nets", "command": "python train.py"},
+    });
+    node.post("/jobs", &run).await.body["id"].as_str().unwrap().to_owned()
+}
+
 async fn write_sample(path: &Path) {
     let mut node = Node::start_in(directory_with_keys(), &SETTINGS).await;
     let copier = worker(&node, COPY);
@@ -133,9 +147,10 @@ async fn write_sample(path: &Path) {
     let [metered, checked] = run_on_a_trusted_worker(&node).await;
     let prepaid = run_prepaid(&node);
     update_a_batch(&node);
+    let waiting_run = submit_run(&node).await;
     let mut answers = Map::new();
     let results = [&jobs[0], &jobs[399], &parent].map(|id| format!("/jobs/{id}/result"));
-    for path in [&jobs[0], &parent, &child, &image, &metered, &checked, &prepaid]
+    for path in [&jobs[0], &parent, &child, &image, &metered, &checked, &prepaid, &waiting_run]
         .map(|id| format!("/jobs/{id}"))
         .into_iter()
         .chain(results)

@@ -10,6 +10,7 @@ mod level4;
 mod level5;
 mod level6;
 mod level7;
+mod level8;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -318,6 +319,8 @@ fn update() {
     write("level6.state", &level6::states());
     write("level7.txt", lines(level7::commands().iter()).as_bytes());
     write("level7.state", &level7::state());
+    write("level8.txt", lines(level8::commands().iter()).as_bytes());
+    write("level8.state", &level8::states());
 }
 
 fn lines<'a>(commands: impl Iterator<Item = &'a Command>) -> String {

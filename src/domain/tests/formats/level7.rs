@@ -1,6 +1,4 @@
-//! Samples of what the seventh feature level has added: bound clients, repairs of the books, batches and maps.
-//!
-//! The level is not released. After a change of its formats, remove its files and write them again.
+//! Samples of what the seventh feature level added: bound clients, repairs of the books, batches and maps.
 
 use super::{assert_states, kinds_in, update};
 use crate::Command;
