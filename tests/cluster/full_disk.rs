@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::programs::run;
-use crate::secs;
+use crate::{secs, until};
 
 /// A small file system for a node's data, unmounted at the end. Needs the right to mount.
 struct SmallDisk(TempDir);
@@ -89,24 +89,50 @@ async fn a_node_with_a_full_disk_stops_and_restarts_with_every_job() {
     cluster.finish().await;
 }
 
+/// A cluster whose worker has a disk of 60 MiB, and runs this line with the directory of outputs in `$0`.
+async fn with_small_worker(line: &str) -> Cluster {
+    let mut cluster = Cluster::start(1, 0).await;
+    let mount = r#"for data; do :; done; mkdir -p "$data"; mount -t tmpfs -o size=60m tmpfs "$data"; exec "$@""#;
+    cluster.add_worker_through(
+        &["/usr/bin/unshare", "--mount", "sh", "-ec", mount, "sh"],
+        &format!("[jobs.work]\ncommand = ['sh', '-c', '{line}', '{{outputs}}']\ncheckpoints = true\n"),
+    );
+    cluster
+}
+
+/// Its name is also its tag.
+async fn submit_run(cluster: &Cluster, name: &str, save_every_secs: u32) {
+    let run = json!({"project": "nets", "command": "train"});
+    let fields = json!({"name": name, "run": run, "save_every_secs": save_every_secs, "resumable": false});
+    cluster.submit_batch(name, 1, fields).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_run_keeps_a_model_that_fits_only_once_on_its_workers_disk() {
     if std::env::var_os("CIRO_TEST_NO_MOUNT").is_some() {
         return;
     }
-    let mut cluster = Cluster::start(1, 0).await;
-    let on_small_disk =
-        r#"for data; do :; done; mkdir -p "$data"; mount -t tmpfs -o size=60m tmpfs "$data"; exec "$@""#;
-    let train = "head -c 34000000 /dev/zero >$0/model; exit $CIRO_JOB_NAME";
-    cluster.add_worker_through(
-        &["/usr/bin/unshare", "--mount", "sh", "-ec", on_small_disk, "sh"],
-        &format!("[jobs.work]\ncommand = ['sh', '-c', '{train}', '{{outputs}}']\ncheckpoints = true\n"),
-    );
-    for (exit_code, state) in [("0", "completed"), ("1", "failed")] {
-        let run = json!({"project": "nets", "command": "train"});
-        let fields = json!({"name": exit_code, "run": run, "save_every_secs": 600, "retry": {"max_attempts": 1}});
-        cluster.submit_batch(state, 1, fields).await;
+    let cluster = with_small_worker("head -c 34000000 /dev/zero >$0/model; [ $CIRO_JOB_NAME = completed ]").await;
+    for state in ["completed", "failed"] {
+        submit_run(&cluster, state, 600).await;
         let job = cluster.until_ended(state, secs(120)).await.remove(0);
         assert!(job["state"] == state && job["saved"]["size"].as_u64() > Some(34_000_000), "{job}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_model_that_a_full_disk_has_cut_short_does_not_replace_the_saved_one() {
+    if std::env::var_os("CIRO_TEST_NO_MOUNT").is_some() {
+        return;
+    }
+    let gate = tempfile::tempdir().unwrap();
+    let wait = format!("while [ -e {} ]; do sleep 0.1; done", gate.path().display());
+    let cluster = with_small_worker(&format!("echo whole >$0/model; {wait}; cat /dev/zero >$0/model")).await;
+    submit_run(&cluster, "cut", 1).await;
+    let has_saved = async || cluster.list("tag=cut").await.pop().filter(|job| job["saved"].is_object());
+    let before = until(secs(60), "the model is saved", has_saved).await;
+    drop(gate);
+    let job = cluster.until_ended("cut", secs(120)).await.remove(0);
+    assert!(job["state"] == "failed" && job["saved"]["sha256"] == before["saved"]["sha256"], "{job}");
+    assert!(job["save_failure"]["detail"].to_string().contains("disk is full"), "{job}");
 }

@@ -160,10 +160,11 @@ pub(super) async fn run(
     let end = saver.during(&mut processes, run).await;
     let is_interrupted =
         matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving(work));
-    let saves = is_interrupted || matches!(end, RunEnd::Failed(status) if saver.saves_after_exit(shell_code(status)));
-    let lacks_save = saves && !saver.save_before_signal(&mut processes).await;
     // The worker cannot write a small file of its own on a full disk.
     let is_disk_broken = matches!(end, RunEnd::Failed(_)) && !note.write().await;
+    let saves_failure = matches!(end, RunEnd::Failed(status) if saver.saves_after_exit(shell_code(status)))
+        && !saver.keeps_checkpoint_for_full_disk().await;
+    let lacks_save = (is_interrupted || saves_failure) && !saver.save_before_signal(&mut processes).await;
     let may_write = is_interrupted && !matches!(end, RunEnd::Stopped(Cause::TooLarge));
     let grace = if may_write { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
     let (exit_code, was_killed) = running.end(grace, program, work).await;

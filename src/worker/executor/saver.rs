@@ -5,6 +5,7 @@
 //! * `outputs` is read only while the job is paused, or before or after its run.
 //! * Nothing is packed after a signal other than SIGTERM has ended the job, since any file may be half written. Only a
 //!   run that has no checkpoint is packed then.
+//! * For the same reason, the files of a program that fails or is stopped on a full disk replace no checkpoint.
 //! * At intervals and on request, the next checkpoint is packed only when the last one is stored or given up.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use super::pausable::Pausable;
 use super::workspace::AttemptDir;
 use super::{Attempt, procfs};
 use crate::attempts::running_attempts::Cause;
+use crate::machine;
 
 /// The exit codes of a program that SIGTERM has ended, or whose handler says so. Many handlers use that of SIGINT.
 const TERMINATED: [i32; 2] = [143, 130];
@@ -38,6 +40,8 @@ const LOOKS: u32 = 10;
 const LAST_WAIT_MAX: Duration = Duration::from_secs(2);
 /// A job that ends within this time after a failed pause was ending already.
 const END_NOTICED: Duration = Duration::from_secs(1);
+/// A disk with less room has probably refused a write.
+const FULL_BYTES: u64 = 1 << 20;
 /// More than the tick of the clock from which files get their times.
 const FILE_TICK: Duration = Duration::from_millis(20);
 
@@ -265,6 +269,17 @@ impl<'a> Saver<'a> {
         is_own_exit(code) || (self.work.extras.is_run && (is_terminated(code) || has_nothing_else))
     }
 
+    /// Returns true, and reports the save as failed, if the job's checkpoint is better than its files on a full disk.
+    pub async fn keeps_checkpoint_for_full_disk(&self) -> bool {
+        let is_full = machine::used_and_free_bytes(&self.place.directory).is_some_and(|(_, free)| free < FULL_BYTES);
+        let keeps = is_full && self.may_have_checkpoint;
+        if keeps {
+            self.send(Saved::Failed("the worker's disk is full, so the newest files may be incomplete".to_owned()))
+                .await;
+        }
+        keeps
+    }
+
     /// For a job whose processes have ended. `was_killed` says that one of them needed SIGKILL.
     pub async fn save_ended(&mut self, exit_code: Option<i32>, was_killed: bool) {
         let mut doubtful = match (is_own_exit(exit_code), was_killed) {
@@ -276,6 +291,9 @@ impl<'a> Saver<'a> {
             (false, _) if !was_killed && self.saves_after_exit(exit_code) => BTreeSet::new(),
             (false, _) => return,
         };
+        if self.keeps_checkpoint_for_full_disk().await {
+            return;
+        }
         if self.work.extras.is_run {
             // The lines that a log has so far are better than no file.
             self.incomplete = doubtful.extract_if(.., |name| !self.has_version_of(name)).collect();
