@@ -104,6 +104,9 @@ async fn people_who_would_compute_at_no_cost_are_named_and_so_is_work_that_a_rem
     cluster.expect("worker admission closed", 0, "");
     cluster.add_worker_with(&format!("{}[network]\ninvitation = '{secret}'\n", config(0, "sleep 600")));
     assert_eq!(cluster.submit_with(&cluster.create_token(0, "ben", "submit"), "one").await, 201);
+    let worker = cluster.until_jobs("running", 1).await[0]["worker_id"].as_str().unwrap().to_owned();
+    cluster.expect(&format!("worker dismiss {worker}"), 0, "jobs lose their work");
+    cluster.expect(&format!("worker admit {worker}"), 0, "");
     cluster.until_jobs("running", 1).await;
     cluster.expect("uninvite otto", 0, "jobs lose their work");
 }

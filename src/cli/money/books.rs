@@ -233,7 +233,11 @@ async fn read(nodes: &Client, call: Call, format: &Format, remote: &Remote) -> R
 
 /// On a terminal, amounts have their currency and are not rounded.
 fn table(rows: Vec<Value>, columns: &[(&str, &str)], currency: Option<Currency>) -> Result<(), Failure> {
-    let currency = currency.filter(|_| std::io::stdout().is_terminal());
+    let is_terminal = std::io::stdout().is_terminal();
+    if let Some(currency) = currency.as_ref().filter(|it| it.decimals() > 0 && !is_terminal) {
+        say(&format!("The amounts are in the smallest unit: 1 is {}.", currency.unrounded(1)));
+    }
+    let currency = currency.filter(|_| is_terminal);
     let text = |row: &Value, field: &str| {
         let amount = row[field].as_str().filter(|_| AMOUNTS.contains(&field)).and_then(|it| it.parse().ok());
         match amount.zip(currency.as_ref()) {

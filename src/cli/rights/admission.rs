@@ -3,6 +3,7 @@
 use ciro_bodies::access::AdmissionBody;
 use serde_json::{Value, json};
 
+use super::confirmation::confirm_dismissal;
 use crate::Remote;
 use crate::cluster::members::seconds;
 use crate::connection::client::{Call, Client, segment};
@@ -16,7 +17,7 @@ pub enum Command {
     /// Show which workers may take part, or open or close the cluster for unknown ones
     Admission {
         /// open: every worker may take part; closed: only admitted ones. Closing admits all workers that are registered
-        /// and neither banned nor drained
+        /// and not banned, drained or uninvited
         #[arg(value_parser = ["open", "closed"])]
         state: Option<String>,
     },
@@ -38,6 +39,9 @@ pub enum Command {
     Dismiss {
         /// The worker's peer id
         id: String,
+        /// Do not ask if it runs a job
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -63,11 +67,15 @@ pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(
             output::line(answer["invitation"].as_str().unwrap_or_default())
         }
         Command::Admit { id } => client.call(&Call::post(path(&id)).idempotent()).await.map(drop),
-        Command::Dismiss { id } => {
+        Command::Dismiss { id, yes } => {
             let id = crate::connection::names::worker(client, &id).await?;
             let admission = client.read::<AdmissionBody>(&Call::get("/admission")).await;
+            let is_open = admission.is_ok_and(|admission| !admission.closed);
+            if !is_open {
+                confirm_dismissal(client, &[&id], yes).await?;
+            }
             client.call(&Call::delete(path(&id))).await?;
-            if admission.is_ok_and(|admission| !admission.closed) {
+            if is_open {
                 output::say(&format!(
                     "the cluster is open, so this has no effect now: `worker block {id}` keeps it out"
                 ));

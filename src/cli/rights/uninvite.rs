@@ -1,10 +1,10 @@
 //! `uninvite`: removes a person, and says which tokens that has ended.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 
 use ciro_bodies::access::{AdmissionBody, AuditBody, TicketBody, TicketList, TokenBody};
-use ciro_bodies::job::JobList;
 
+use super::confirmation::{confirm_dismissal, is_answered_yes};
 use super::token::tokens;
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh, segment};
@@ -47,7 +47,7 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     let grants = grants_of(&client, name).await?;
     let lines = client.read::<TicketList>(&fresh("/invitations")).await?.body.invitations;
     let takes_admins = confirm_admins(&own, args.yes)?;
-    confirm_busy(&busy_workers(&client, &lines, name).await?, args.yes)?;
+    confirm_dismissal(&client, &workers_of(&lines, name), args.yes).await?;
     let call = Call::delete(format!("/invitations/{}", segment(name)));
     client.call(&call.query_if("admins", takes_admins.then_some(true))).await?;
     check_revoked(&client, name).await?;
@@ -81,37 +81,9 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The person's workers that run jobs now.
-async fn busy_workers(client: &Client, lines: &[TicketBody], name: &str) -> Result<Vec<String>, Failure> {
+fn workers_of<'a>(lines: &'a [TicketBody], name: &str) -> Vec<&'a str> {
     let own = lines.iter().filter(|line| line.role == "worker" && line.state == "used" && line.name == name);
-    let mut busy = vec![];
-    for worker in own.filter_map(|line| line.used_by.as_deref()) {
-        let call = fresh("/jobs").query("worker", worker).query("state", "running").query("limit", 1);
-        if !client.read::<JobList>(&call).await?.jobs.is_empty() {
-            busy.push(printable(worker));
-        }
-    }
-    Ok(busy)
-}
-
-/// A script is not asked.
-fn confirm_busy(workers: &[String], is_confirmed: bool) -> Result<(), Failure> {
-    if workers.is_empty() {
-        return Ok(());
-    }
-    say(&format!("warning: jobs lose their work since their last save, because they run on {}", workers.join(", ")));
-    if is_confirmed || !std::io::stdin().is_terminal() || is_answered_yes("Type yes to end them now: ")? {
-        return Ok(());
-    }
-    Err(Failure::usage("the answer was not yes. Nothing was changed")
-        .hint("run `worker drain ID`, and repeat this command when the worker's jobs have ended"))
-}
-
-fn is_answered_yes(question: &str) -> std::io::Result<bool> {
-    write!(std::io::stderr(), "{question}")?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(answer.trim() == "yes")
+    own.filter_map(|line| line.used_by.as_deref()).collect()
 }
 
 /// A machine may have joined again with another person's line. The removed person may still have its key.

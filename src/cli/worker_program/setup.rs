@@ -1,7 +1,7 @@
 //! `setup`: asks the owner, tests the cluster and the machine, and writes a configuration. It writes nothing before
 //! the last answer.
 
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,8 @@ const OUTPUTS_MIN_MB: i64 = 100;
 const NO_RUNS: &str = "warning: this worker will get no `ciro run` and no functions, because it has no container engine. \
                        Install podman, or add --run-here. Then repeat this command with --overwrite and the same answers";
 
-const OVERWRITE: &str = "edit it, or set --overwrite, which keeps none of its prices and settings";
+const OVERWRITE: &str = "edit it, or set --overwrite, which keeps none of its prices and settings. \
+                         A dismissed worker needs only the operator's `worker admit`";
 
 const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
 
@@ -103,7 +104,8 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
         interview.draft.set("limits", "max_unpaid_percent", 50);
     }
     ask_name(&mut interview, flags)?;
-    interview.skipping(skips_money, |interview| ask_payment(interview, flags, &market))?;
+    let needs_no_account = market.is_unit && std::io::stdin().is_terminal();
+    interview.skipping(skips_money || needs_no_account, |interview| ask_payment(interview, flags, &market))?;
     let has_gpus = ask_share(&mut interview, flags)?;
     interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus))?;
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
@@ -352,8 +354,9 @@ fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market, has_gpu
     let per_cpu = ask_price(interview, "Price per CPU hour", flag, "per_cpu_hour", others.per_cpu, market)?;
     let flag = ("--per-memory-gb-hour", &flags.per_memory_gb_hour);
     ask_price(interview, "Price per GB hour of memory", flag, "per_memory_gb_hour", others.per_memory_gb, market)?;
-    // Without a price for the CPU, the defaults would make jobs free.
-    let going = market.going_prices.values().copied().filter(|price| price.0 > 0 && per_cpu.0 == 0).min();
+    // Without a price for the CPU, the defaults would make jobs free. But a job's bill is no price for hours of a GPU.
+    let needs_price = per_cpu.0 == 0 && !has_gpus && others.per_gpu.0 == 0;
+    let going = market.going_prices.values().copied().filter(|price| price.0 > 0 && needs_price).min();
     ask_price(
         interview,
         "Price added to each job",

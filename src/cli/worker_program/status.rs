@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::Price;
 use ciro_worker::owner::status::{
     ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, Market, NextPayout, SshConnection, Status,
 };
@@ -130,12 +131,15 @@ fn earnings(status: &Status) -> Vec<String> {
     else {
         return vec!["no coordinator reports them now".to_owned()];
     };
+    let has_other_pay = by_hand.is_none() || [paid, owed, held].iter().any(|amount| amount.0 > 0);
+    let unpaid =
+        Price(by_hand.map_or(unsettled.0, |it| unsettled.0.saturating_sub(it.owed.0).saturating_sub(it.paid.0)));
     let [paid, owed, held] = [paid, owed, held].map(|amount| status.market.show(amount));
     let mut lines = Vec::from_iter(by_hand.map(|amounts| paid_by_hand(&status.market, amounts)));
-    lines.push(format!("{paid} paid, {owed} owed, {held} held for checks"));
+    lines.extend(has_other_pay.then(|| format!("{paid} paid, {owed} owed, {held} held for checks")));
     let others = [
         (parked, "of the owed amount is parked: ask the operator"),
-        (unsettled, "for unsettled jobs, which the cluster does not pay"),
+        (unpaid, "for unsettled jobs, which the cluster does not pay"),
     ];
     lines.extend(
         others

@@ -1,0 +1,37 @@
+//! The questions before a command takes away access or running work.
+
+use std::io::{IsTerminal as _, Write as _};
+
+use ciro_bodies::job::JobList;
+
+use crate::connection::client::{Client, fresh};
+use crate::error::{Failure, printable};
+use crate::terminal::output::say;
+
+/// Warns if one of these workers runs a job now. A person at a terminal is asked too, but a script is not.
+pub(super) async fn confirm_dismissal(client: &Client, workers: &[&str], is_confirmed: bool) -> Result<(), Failure> {
+    let mut busy = vec![];
+    for worker in workers {
+        let call = fresh("/jobs").query("worker", worker).query("state", "running").query("limit", 1);
+        // A caller that may not list jobs may still dismiss a worker.
+        if client.read::<JobList>(&call).await.is_ok_and(|list| !list.jobs.is_empty()) {
+            busy.push(printable(worker));
+        }
+    }
+    if busy.is_empty() {
+        return Ok(());
+    }
+    say(&format!("warning: jobs lose their work since their last save, because they run on {}", busy.join(", ")));
+    if is_confirmed || !std::io::stdin().is_terminal() || is_answered_yes("Type yes to end them now: ")? {
+        return Ok(());
+    }
+    Err(Failure::usage("the answer was not yes. Nothing was changed")
+        .hint("run `worker drain ID`, and repeat this command when the worker's jobs have ended"))
+}
+
+pub(super) fn is_answered_yes(question: &str) -> std::io::Result<bool> {
+    write!(std::io::stderr(), "{question}")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim() == "yes")
+}
