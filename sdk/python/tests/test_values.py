@@ -22,7 +22,9 @@ def python(devnet, script, **options):
     env = {**os.environ, "CIRO_NODE": devnet.urls()[0]}
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", f"if True:{script}"]
     done = subprocess.run(command, env=env, capture_output=True, timeout=1200, **options)
-    assert (done.returncode, done.stderr.decode()) == (0, "")
+    # On a busy machine, the client explains why a job waits.
+    said = [line for line in done.stderr.decode().splitlines() if " waits: " not in line]
+    assert (done.returncode, said) == (0, [])
     return done.stdout.decode()
 
 
