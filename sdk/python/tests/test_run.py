@@ -92,6 +92,15 @@ def test_a_continued_run_finds_no_directory_of_earlier_data_and_is_warned_if_it_
     assert "had more data" in user.run("--from", user.name, "--exclude", "data", "test", "!", "-e", "data").stderr
 
 
+def test_a_sweep_is_cancelled_and_fetched_by_one_command_each(user):
+    user.write({"train.py": ""})
+    names = [user.run("--detach", "sleep", "600").stdout.strip() for _ in range(2)]
+    assert "no run with the name nothing" in user("cancel", *names, "nothing", code=125).stderr
+    assert user.job()["state"] != "cancelled"
+    assert user("cancel", *names).stderr.count("was cancelled") == 2
+    assert user("fetch", *names).stderr.count("was cancelled") == 2
+
+
 def test_files_keep_the_order_of_their_times_and_an_edit_is_newer_than_an_earlier_run(user):
     user.write({"target": "AAAA", "source": "BBBB", "other": "CCCC"})
     for name, seconds in [("target", 1000), ("source", 2000), ("other", 2000)]:

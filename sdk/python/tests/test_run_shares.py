@@ -88,7 +88,9 @@ def test_a_person_sees_who_has_the_gpu_and_a_preempted_run_continues(lab):
             assert re.search("attic +online +1 +1 +0 +NVIDIA L4", listed.stderr)
             assert waits in listed.stderr
             assert "GPUs of others: alice 1" in listed.stderr
-            assert "1 GPU and 0.2 CPUs preemptible), and your limit is 1 GPU" in alice("ps").stderr
+            own = alice("ps").stderr
+            assert "1 GPU and 0.2 CPUs preemptible), and your limit is 1 GPU" in own
+            assert sum(map(int, re.search(r"(\d+) available, (\d+) reserved, (\d+) spent", own).groups())) == 100000
 
             lab.administer("share", "set", "alice", "--gpus", "0")
             until(lambda: f"{alice.name} waits to continue" in sweep.shown())

@@ -82,6 +82,13 @@ def test_a_port_of_a_run_is_on_the_loopback_but_no_port_of_anybody_else(user):
     until(lambda: page_at(local) is None)
 
 
+def test_a_forwarded_port_is_no_program_that_was_left_running(user):
+    with user.running("--port", str(free_port()), "sleep", "600") as run:
+        until(lambda: "of the job is at" in run.shown())
+        user("cancel", user.name)
+        assert run.wait() == 130 and "still running in a shell" not in run.shown()
+
+
 def test_scp_sftp_and_forwards_work_after_ssh_config(user, tmp_path):
     config, port, local, socks = user.home / ".ssh/config", free_port(), free_port(), free_port()
     write(user.home, {".ssh/config": "Host *\n  ForwardAgent yes\n  SendEnv *\n"})

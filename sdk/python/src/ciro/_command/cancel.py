@@ -10,28 +10,34 @@ from .._runs.follow import has_command_ended
 from .._runs.run import Run, read
 from .._runs.screen import plain, say
 from .._transport import Transport
-from .common import add_name, chosen_run, connected
+from .common import add_names, chosen_runs, connected
 
 # A result is small, so one that the cluster has not taken in this time is not on its way.
 _RESULT_SECS = 30
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    add_name(parser)
+    add_names(parser)
 
 
 async def main(arguments: argparse.Namespace) -> int:
     async with connected() as transport:
-        run = await chosen_run(transport, arguments.name)
-        if not run.has_ended and not arguments.name and not _is_confirmed(run):
-            say(f"{run.name} continues")
+        runs = await chosen_runs(transport, arguments.names)
+        if not runs[0].has_ended and not arguments.names and not _is_confirmed(runs[0]):
+            say(f"{runs[0].name} continues")
             return 0
-        await cancel(transport, run.id)
-        run = await read(transport, run.id)
-        ending.tell_end(run, await currency_of(transport))
-        if run.attempt:
-            say(f"`ciro fetch {run.name}` gets its files.")
+        # Otherwise a waiting run would start in place of a cancelled one.
+        for run in sorted(runs, key=lambda run: run.state != "pending"):
+            await _cancel_and_tell(transport, run.id)
     return 0
+
+
+async def _cancel_and_tell(transport: Transport, job_id: str) -> None:
+    await cancel(transport, job_id)
+    run = await read(transport, job_id)
+    ending.tell_end(run, await currency_of(transport))
+    if run.attempt:
+        say(f"`ciro fetch {run.name}` gets its files.")
 
 
 def _is_confirmed(run: Run) -> bool:

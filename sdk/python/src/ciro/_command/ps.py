@@ -11,7 +11,6 @@ from .._amounts import Currency, currency_of
 from .._errors import CiroError
 from .._runs import ending, fetch, shares
 from .._runs.follow import wait_text
-from .._runs.money import funds_of
 from .._runs.run import Run, own_runs, time_of
 from .._runs.screen import duration_text, plain, say
 from .._transport import Transport
@@ -45,9 +44,7 @@ async def main(arguments: argparse.Namespace) -> int:
     async with connected() as transport:
         runs, currency = await _runs(transport, arguments.all), await currency_of(transport)
         cluster, waits = await asyncio.gather(shares.shares_of(transport), _waits(transport, runs))
-        funds = await funds_of(transport, (await transport.call("GET", "/access/me")).get("prepaid", False), None)
-    if funds.available is not None:
-        say(f"you have {funds.text(funds.available)} available, and {funds.text(funds.reserved)} reserved for jobs")
+        await _tell_balance(transport, currency)
     if cluster:
         _print_cluster(cluster)
     if not runs:
@@ -66,6 +63,13 @@ async def main(arguments: argparse.Namespace) -> int:
             when = time.strftime("%Y-%m-%d %H:%M", time.localtime(time_of(expiry)))
             say(f"the files of {run.name} expire on {when}: `ciro fetch {run.name}` gets them")
     return 0
+
+
+async def _tell_balance(transport: Transport, currency: Currency) -> None:
+    if (await transport.call("GET", "/access/me")).get("prepaid"):
+        balance = await transport.call("GET", "/balance")
+        parts = [f"{currency.text(int(balance[part]))} {part}" for part in ("available", "reserved", "spent")]
+        say(f"your balance: {', '.join(parts)}")
 
 
 async def _runs(transport: Transport, takes_all: bool) -> list[Run]:

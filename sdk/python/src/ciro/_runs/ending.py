@@ -93,7 +93,8 @@ async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool
     if fetched:
         _tell_files(fetched, run)
     elif run.seconds() is not None or not run.has_ended:
-        say("it has saved no files" + ("" if run.has_ended else " yet"))
+        every = duration_text(run.job["save_every_secs"])
+        say("it has saved no files" + ("" if run.has_ended else f" yet; it saves every {every} while it runs"))
     losses = [*fetched.losses] if fetched else []
     if fetched and (left_out := fetched.archive.checkpoint.get("left_out")):
         losses.append(f"these were being written, and are incomplete or older: {left_out.replace('project/', '')}")

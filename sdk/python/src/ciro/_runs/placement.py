@@ -117,7 +117,8 @@ def _large_enough(offers: list[Offer], wishes: Wishes) -> list[Offer]:
     sizes = sorted({(it["gpus"], it["cpus"], it["ram_mb"]) for it in offers}, reverse=True)[:3]
     have = "; ".join(resources_text(cpus, ram_mb, gpus) for gpus, cpus, ram_mb in sizes)
     detail = f"no worker for it has {resources_text(cpus, ram_mb, wishes.gpus)}"
-    return _keep(offers, fits, detail, f"The largest have {have}.")
+    later = " A GPU that its owner is using is offered again afterwards." * (wishes.gpus > sizes[0][0])
+    return _keep(offers, fits, detail, f"The largest have {have}.{later}")
 
 
 def _of_one_kind(offers: list[Offer]) -> list[Offer]:

@@ -8,6 +8,7 @@ import tempfile
 from collections.abc import AsyncIterator, Sequence
 
 from .._errors import CiroError
+from .._runs.on_worker._ciro_run.plan import KEEPS_PORTS
 from .._runs.run import Run, read
 from .._runs.screen import say
 from .._transport import Transport
@@ -59,7 +60,7 @@ def _tell_if_new(text: str, told: str) -> str:
 @contextlib.asynccontextmanager
 async def _forwarding(job_id: str, ports: Sequence[Port]) -> AsyncIterator["asyncio.subprocess.Process"]:
     """Yields OpenSSH when it listens. `cat` ends with its input, so the connection ends if this process is killed."""
-    command = openssh.command(job_id, ports, ["-T"], "echo && cat >/dev/null")
+    command = openssh.command(job_id, ports, ["-T"], f"echo && export {KEEPS_PORTS} && exec cat >/dev/null")
     with tempfile.TemporaryFile() as errors:
         ssh = await asyncio.create_subprocess_exec(
             *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors

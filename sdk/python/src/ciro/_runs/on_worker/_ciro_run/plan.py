@@ -30,6 +30,8 @@ SECRETS = "FUNCTION_SECRETS"
 RUNNER_PID = "CIRO_RUNNER_PID"
 LOGOUT = f"kill -USR1 ${RUNNER_PID}"
 RECONNECT_SECS = 900
+# The variable of a process that only keeps forwarded ports open. It is none of the run's programs.
+KEEPS_PORTS = "CIRO_KEEPS_PORTS=1"
 
 # The exit code for a failure of the runner or the client.
 FAILED = 125

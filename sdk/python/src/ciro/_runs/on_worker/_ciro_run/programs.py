@@ -11,7 +11,7 @@ import os
 import signal
 from typing import NamedTuple
 
-from .plan import RUNNER_PID
+from .plan import KEEPS_PORTS, RUNNER_PID
 
 # After an interrupt, programs may save for this long, which leaves the runner a part of the worker's grace.
 SAVING_SECS = 25
@@ -42,7 +42,7 @@ class Process(NamedTuple):
 
 def live(group: int | None) -> list[Process]:
     found = (_process(int(name)) for name in os.listdir("/proc") if name.isdigit())
-    every = [process for process in found if process]
+    every = [process for process in found if process and KEEPS_PORTS.encode() not in process.variables]
     mark = f"{RUNNER_PID}={os.getpid()}".encode()
     of_server = {b"CIRO_SSH=1", *(f"{name}={os.getenv(name)}".encode() for name in ("CIRO_JOB_ID", "CIRO_ATTEMPT"))}
     guests = _descendants({it.pid for it in every if of_server <= {*it.variables} and mark not in it.variables}, every)
