@@ -78,8 +78,8 @@ a_sweep_takes_all_gpus() {
   running ben 3
 }
 
-# in_terminal NAME COMMAND: cy leaves the command running. TERMINAL is its process.
-in_terminal() {
+# leave_running NAME COMMAND: cy leaves the command running. TERMINAL is its process.
+leave_running() {
   cy "$2" >"$SITE/$1.said" 2>&1 &
   TERMINAL=$!
 }
@@ -87,7 +87,7 @@ in_terminal() {
 the_sweep_makes_room() {
   step 'the sweep makes room for cy'
   cy "sed -i 's/^DECAY = 10/DECAY = 0/' train.py" || return
-  in_terminal first "ciro run --gpus 1 --name first python train.py $CYS_RATE" && FIRST_RUN=$TERMINAL
+  leave_running first "ciro run --gpus 1 --name first python train.py $CYS_RATE" && FIRST_RUN=$TERMINAL
   within 300 "cy's run trains" grep -x 'epoch 20' "$SITE/first.said" && running ben 2
 }
 
@@ -95,7 +95,7 @@ shows_losses() { cy 'curl -sf "http://localhost:6006/data/plugin/scalars/scalars
 
 cy_watches_her_run() {
   step 'cy watches its TensorBoard, and enters it'
-  in_terminal tensorboard "$(lab_guide 'TensorBoard and Jupyter' text guides/ssh | grep tensorboard | sed s/train-k7m2x/first/)"
+  leave_running tensorboard "$(lab_guide 'TensorBoard and Jupyter' text guides/ssh | grep tensorboard | sed s/train-k7m2x/first/)"
   within 120 'TensorBoard shows the epochs so far' shows_losses 20 &&
     cy 'ciro ssh first' <<<'nvidia-smi --query-gpu=name && touch gate-20' | grep 'RTX 4090'
 }
@@ -104,7 +104,7 @@ cy_fixes_an_error() {
   step 'the run fails, and cy continues it with the fix'
   wait "$FIRST_RUN"
   [ $? = 1 ] && grep ZeroDivisionError "$SITE/first.said" && cy "sed -i 's/^DECAY = 0/DECAY = 10/' train.py" || return
-  in_terminal second "ciro run --gpus 1 --from first --name second python train.py $CYS_RATE" && SECOND_RUN=$TERMINAL
+  leave_running second "ciro run --gpus 1 --from first --name second python train.py $CYS_RATE" && SECOND_RUN=$TERMINAL
   within 300 "cy's second run trains" grep -x 'epoch 40' "$SITE/second.said" && grep -x 'starting at epoch 30' "$SITE/second.said"
 }
 
