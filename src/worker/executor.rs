@@ -16,6 +16,7 @@ mod container;
 mod entrance;
 mod environment;
 mod extras;
+mod failure;
 mod http;
 mod job_processes;
 mod orphans;
@@ -40,6 +41,7 @@ pub(crate) use container::tree_bytes;
 pub use container::{ContainerType, Engine, EngineSettings, FIRST_PROBE, Images, session_directory};
 pub use entrance::{Entrance, SshServer};
 pub use extras::{ClientVariables, Extras};
+pub use failure::{Failure, FailureScope};
 pub use http::{ModelRules, Offer, Served, Server};
 pub use output::OutputPolicy;
 pub use process::Program;
@@ -218,58 +220,6 @@ impl AttemptResult {
             Cause::Replaced => return Self::Abandoned,
         };
         Self::Failed(Failure::retryable(code, ""))
-    }
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Failure {
-    /// Stable, in `snake_case`.
-    pub code: &'static str,
-    pub detail: String,
-    pub exit_code: i32,
-    /// Whether another attempt, here or on another worker, may succeed.
-    pub retryable: bool,
-    /// Which other jobs this worker could not run either.
-    pub scope: FailureScope,
-}
-
-/// The jobs that a failure affects.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FailureScope {
-    /// Only this job is affected.
-    #[default]
-    Job,
-    /// No other job of this type can be run either: its program is broken, or its server is down.
-    JobType,
-    /// No job at all can be run.
-    Worker,
-}
-
-impl Failure {
-    pub(super) fn permanent(code: &'static str, detail: impl Into<String>) -> Self {
-        Self { code, detail: detail.into(), ..Self::default() }
-    }
-
-    pub(super) fn retryable(code: &'static str, detail: impl Into<String>) -> Self {
-        Self { retryable: true, ..Self::permanent(code, detail) }
-    }
-
-    fn outgrew_disk() -> Self {
-        Self::retryable(
-            "output_too_large",
-            "the job's files have outgrown the disk space that this worker's owner offers; a job that saves while it \
-             runs needs room for them twice",
-        )
-    }
-
-    /// The cause is this worker, which can run no other job either.
-    pub(super) fn of_worker(code: &'static str, detail: impl Into<String>) -> Self {
-        Self { scope: FailureScope::Worker, ..Self::retryable(code, detail) }
-    }
-
-    /// The cause is this worker, which can run no other job of this type either.
-    pub(super) fn of_job_type(code: &'static str, detail: impl Into<String>) -> Self {
-        Self { scope: FailureScope::JobType, ..Self::retryable(code, detail) }
     }
 }
 
