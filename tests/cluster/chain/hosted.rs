@@ -50,7 +50,7 @@ impl Hosted {
         hosted
     }
 
-    /// Answers 429 beyond this many requests in a second.
+    /// Answers 429 beyond this many requests in a second. The next request gets it too, so that a slow machine also meets one.
     pub fn limit(&self, per_second: usize) {
         self.state.lock().unwrap().per_second = Some(per_second);
     }
@@ -81,7 +81,7 @@ impl Hosted {
     fn admits(&self) -> bool {
         let mut state = self.state.lock().unwrap();
         state.admitted.retain(|at| at.elapsed() < secs(1));
-        let is_admitted = state.per_second.is_none_or(|most| state.admitted.len() < most);
+        let is_admitted = state.per_second.is_none_or(|most| state.refused > 0 && state.admitted.len() < most);
         state.admitted.extend(is_admitted.then(clock::instant));
         state.refused += usize::from(!is_admitted);
         is_admitted
