@@ -11,6 +11,7 @@ import asyncio
 import hashlib
 import os
 import re
+import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
@@ -79,6 +80,8 @@ def stamp_of_files(kind: object, paths: Iterable[Path]) -> object:
 
 def _may_change_unseen(stamp: _Times) -> bool:
     """A map that is made later changes the times with its first write. Blocks."""
+    if sys.platform != "linux":
+        return False
     mounts = re.findall(rb"(?m)^\d+ \d+ (\d+):(\d+) .* - (?:tmpfs|ramfs) ", _read(Path("/proc/self/mountinfo")))
     in_memory = {os.makedev(int(major), int(minor)) for major, minor in mounts}
     maps = (_read(process / "maps") for process in Path("/proc").glob("[0-9]*"))
