@@ -9,11 +9,10 @@ COPY . .
 # A mounted directory with both programs, which are then not compiled.
 ARG CIRO_BIN_DIR=
 # Under the name ciro-worker, the node's program is the worker.
-RUN scripts/package.sh --out /dist \
-    && mkdir -p /image/usr/local /image/etc/ssl/certs /image/app/config /state/ciro-coordinator /state/ciro-worker \
-    && tar -xf /dist/*.tar.gz -C /image/usr/local --strip-components 1 --wildcards '*/bin/ciro-coordinator' \
+RUN scripts/package.sh --programs /dist \
+    && mkdir -p /image/usr/local/bin /image/etc/ssl/certs /image/app/config /state/ciro-coordinator /state/ciro-worker \
+    && install /dist/ciro-coordinator deploy/image/ciro-node /image/usr/local/bin \
     && ln /image/usr/local/bin/ciro-coordinator /image/usr/local/bin/ciro-worker \
-    && install deploy/image/ciro-node /image/usr/local/bin \
     && cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs
 
 FROM $BASE

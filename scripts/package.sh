@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Makes a .deb, a .tar.gz and the Python wheel of this checkout, each with a checksum file. Installs what it needs.
 #
-#   scripts/package.sh [--out DIR]     by default into dist/
+#   scripts/package.sh [--out DIR]       by default into dist/
+#   scripts/package.sh --programs DIR    only the two programs, as the Dockerfile needs them
 #
 # The programs are linked against glibc 2.31 by zig, with OpenSSL and zlib inside. With CIRO_BIN_DIR, the programs in that
 # directory are packed instead, and the .deb depends on the glibc that they need.
@@ -60,12 +61,15 @@ needed_glibc() {
   readelf --version-info "${PROGRAMS[@]/#/$CIRO_BIN_DIR/}" | sed -n 's/.*Name: GLIBC_\([0-9.]*\).*/\1/p' | newest_glibc
 }
 
+# install_programs DIR
+install_programs() { install --strip -D -t "$1" "${PROGRAMS[@]/#/$CIRO_BIN_DIR/}"; }
+
 # lay_out PREFIX: programs, manual pages, completions and documentation, as below /usr.
 lay_out() {
   local program share=$1/share
-  mkdir -p "$1/bin" "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d,doc/ciro-coordinator}
+  install_programs "$1/bin"
+  mkdir -p "$share"/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d,doc/ciro-coordinator}
   for program in "${PROGRAMS[@]}"; do
-    install --strip "$CIRO_BIN_DIR/$program" "$1/bin"
     "$1/bin/$program" man "$share/man/man1"
     "$1/bin/$program" completions bash >"$share/bash-completion/completions/$program"
     "$1/bin/$program" completions zsh >"$share/zsh/vendor-completions/_$program"
@@ -128,13 +132,14 @@ main() {
   local out=$ROOT/dist version
   case "$#:${1:-}" in
     0:) ;;
-    2:--out) out=$(realpath -m "$2") ;;
-    *:-h | *:--help) sed -n '2,8s/^# \{0,1\}//p' "$0"; return ;;
-    *) die "usage: scripts/package.sh [--out DIR]" ;;
+    2:--out | 2:--programs) out=$(realpath -m "$2") ;;
+    *:-h | *:--help) sed -n '2,9s/^# \{0,1\}//p' "$0"; return ;;
+    *) die "usage: scripts/package.sh [--out DIR | --programs DIR]" ;;
   esac
   version=$(version)
   need_tools readelf:binutils dpkg-deb:dpkg
   if [ -n "${CIRO_BIN_DIR:-}" ]; then build_programs; else build; fi
+  if [ "${1:-}" = --programs ]; then install_programs "$out"; return; fi
   WORK=$(mktemp -d)
   trap 'rm -rf "$WORK"' EXIT
   step "packing version $version"
