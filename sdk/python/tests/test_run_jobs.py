@@ -140,7 +140,7 @@ def save_again_and_again(devnet, ciro, tmp_path, sizes, step, saves):
     job = ciro.submit("dir", script, save_every=1, timeout_secs=3600, retry={"exit_is_final": True})
     for n in range(1, saves + 1):
         size = sum(sizes) + n * step
-        until(lambda least=size: job.info().get("saved", {"size": 0})["size"] > least)
+        until(lambda least=size: job.info().get("saved", {"size": 0})["size"] > least, seconds=120 + size / 1e6)
         (tmp_path / str(n)).touch()
     job.wait()
     return job, sent_bytes(devnet) - before
