@@ -15,7 +15,7 @@ use ciro_base::clock;
 use ciro_domain::market::clearing::{Edge, Slots, clear};
 use rand::rngs::StdRng;
 use rand::seq::index;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::ClearingArgs;

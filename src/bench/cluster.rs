@@ -105,7 +105,7 @@ impl Cluster {
             reqwest::Url::parse(node).with_context(|| format!("{node} is not a URL, expected http://host:port"))?;
         }
         let headers: HeaderMap = token.iter().map(|token| (AUTHORIZATION, token.clone())).collect();
-        let http = reqwest::Client::builder()
+        let http = ciro_base::egress::trusting(reqwest::Client::builder(), &[])
             .default_headers(headers)
             .timeout(TIMEOUT)
             .tcp_nodelay(true)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::bail;
 use ciro_backup::header::Header;
 use ciro_backup::write::{self, WriteLimits};
-use ciro_base::clock;
+use ciro_base::{clock, egress};
 use ciro_domain::apply::Position;
 use ciro_domain::jobs::job::{Input, JobSpec, Requirements, Retry, Source};
 use ciro_domain::jobs::messages::{Complete, Submit};
@@ -152,7 +152,7 @@ fn restore(node: &Node, file: &Path, members: &str) -> anyhow::Result<()> {
 
 /// The state hash, once all nodes are ready, have all jobs and show the same one.
 async fn agree(nodes: &[Node], jobs: u64) -> anyhow::Result<String> {
-    let http = reqwest::Client::builder().timeout(Duration::from_secs(2)).no_proxy().build()?;
+    let http = egress::trusting(reqwest::Client::builder(), &[]).timeout(Duration::from_secs(2)).no_proxy().build()?;
     let begun = clock::instant();
     loop {
         let views = futures::future::join_all(nodes.iter().map(|node| view(&http, node, jobs))).await;

@@ -95,7 +95,7 @@ fn metadata(id: JobId, kind: &str) -> Vec<Felt> {
 
 /// The payment and the client in a call of [`submit_ai_job`]; `None` for other calls.
 pub fn payment(call: &Call) -> Option<(u128, Felt)> {
-    let data = Some(&call.calldata).filter(|_| call.selector == selectors::SUBMIT_AI_JOB.felt())?;
+    let data = (call.selector == selectors::SUBMIT_AI_JOB.felt()).then_some(&call.calldata)?;
     let (rest, client) = data.split_last_chunk::<1>()?;
     let [low, _high] = rest.last_chunk::<2>()?;
     Some((low.to_u128()?, client[0]))

@@ -229,7 +229,7 @@ fn weigh_files(context: &NodeContext, change: &Change, force: bool) -> Result<Op
         "{below_majority} stored files have fewer copies than a majority of the voters: stop no other node before \
          `files` in /health is healthy on the leader"
     );
-    Ok(Some(warning).filter(|_| below_majority > 0))
+    Ok((below_majority > 0).then_some(warning))
 }
 
 /// Waits until every voter, and the learner to be promoted, has answered this leader or had the time to do so.

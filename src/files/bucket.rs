@@ -214,6 +214,7 @@ impl Bucket {
 
     async fn complete(&self, name: &str, id: &str, etags: &[String]) -> Result<Answer, Error> {
         let body = self.bucket.complete_multipart_upload(None, name, id, etags.iter().map(String::as_str)).body();
+        let body = body.map_err(|error| unavailable(&error))?;
         let url = |keys: &Credentials| {
             self.bucket.complete_multipart_upload(Some(keys), name, id, std::iter::empty::<&str>()).sign(SIGNED_FOR)
         };

@@ -21,7 +21,7 @@ use ciro_domain::workers::worker::Capabilities;
 use ciro_domain::{Command, Digest, JobId, JobSpec, JobState, LogEntry, NodeId, PeerId, Price, State, Timestamp};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::disk::Grace;
 

@@ -1,5 +1,7 @@
 //! The behaviours of the libp2p swarm, and their settings.
 
+#![expect(unreachable_code, reason = "the derived behaviour passes on the events of parts that have none")]
+
 use std::collections::HashMap;
 use std::sync::Arc;
 

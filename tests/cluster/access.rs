@@ -74,7 +74,7 @@ impl Scraper {
         let (scraper, client) = (Self::default(), cluster.client.with_token(token));
         let counts = scraper.clone();
         cluster.tasks.spawn_until_stopped("scraper", async move {
-            for turn in 0.. {
+            for turn in 0..usize::MAX {
                 if let Some(answer) = client.get_within(turn % client.nodes(), "/metrics", secs(2)).await {
                     let count = if answer.status == 200 { &counts.served } else { &counts.refused };
                     count.fetch_add(1, Ordering::Relaxed);

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use ciro_domain::Digest;
-use rand::RngCore as _;
+use rand::Rng as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 

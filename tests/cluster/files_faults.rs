@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::json;
 
 use crate::files::{SHORT_GRACE, TYPES, copy_on, get, job_on, name, put, put_as, random, until_copied, until_health};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::files::{TYPES, copy_on, damage, get, name, put, put_as, random, until_copied};
 use crate::harness::cluster::Cluster;

@@ -113,7 +113,7 @@ async fn two_machines_that_are_replaced_one_after_the_other_take_the_places_of_t
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "scripts/test.sh --all: beside nodes_with_one_secret_wait_for_each_other_and_later_ones_join"]
 async fn five_nodes_that_expect_three_and_are_killed_while_they_form_make_one_cluster() {
-    use rand::Rng as _;
+    use rand::RngExt as _;
     let mut cluster = Cluster::not_started(5).await;
     (0..5).for_each(|node| launch(&mut cluster, node, SECRET));
     for _ in 0..12 {

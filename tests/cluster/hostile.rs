@@ -13,7 +13,7 @@ use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::files::FileRef;
 use ciro_domain::{Digest, JobId, PeerId};
 use ciro_mesh::{Lane, Topic};
-use rand::{Rng as _, RngCore as _};
+use rand::{Rng as _, RngExt as _};
 use serde_json::Value;
 
 use crate::harness::client::Mark;

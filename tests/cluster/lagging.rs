@@ -11,7 +11,7 @@ use std::time::Duration;
 use ciro_domain::access::Invitation;
 use ciro_domain::{Digest, PeerId};
 use futures::future::join_all;
-use rand::Rng as _;
+use rand::RngExt as _;
 use reqwest::RequestBuilder;
 use serde_json::Value;
 

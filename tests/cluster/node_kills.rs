@@ -1,6 +1,6 @@
 //! Nodes are killed one after another, or all at once, while jobs are submitted.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::harness::cluster::Cluster;
 use crate::harness::load::Counted;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ciro_base::clock;
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

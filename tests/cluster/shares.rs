@@ -90,7 +90,7 @@ fn flood(cluster: &Cluster, client: &Client, connections: usize, request: fn(&Cl
     for connection in 0..connections as u64 {
         let client = client.clone();
         cluster.tasks.spawn_until_stopped("flood", async move {
-            for turn in 0.. {
+            for turn in 0..u64::MAX {
                 if let Ok(mut answer) = request(&client, connection << 32 | turn).timeout(secs(300)).send().await {
                     while let Ok(Some(_)) = answer.chunk().await {}
                     if answer.headers().contains_key("retry-after") {

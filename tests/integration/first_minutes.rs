@@ -127,7 +127,7 @@ async fn certificates_from_openssl_work_or_the_warning_names_the_cause() {
         ("cat ca.pem leaf.pem >tls.pem", "must come first"),
         (r"printf '\357\273\277' | cat - leaf.pem ca.pem >tls.pem", "has a new certificate"),
         ("openssl pkcs8 -topk8 -in own.key -passout pass:abcd -out tls.key", "the key is encrypted"),
-        ("openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-521 -out tls.key", "supported are RSA"),
+        ("openssl genpkey -algorithm ED448 -out tls.key", "supported are RSA"),
     ] {
         works(here, change);
         node.signal(Signal::SIGHUP);

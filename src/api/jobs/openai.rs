@@ -114,6 +114,7 @@ async fn serve(api: Api, request: Request, path: ModelPath) -> Result<Response, 
 }
 
 /// The error also says whether the job may exist.
+#[expect(clippy::result_large_err, reason = "it returns once for each request")]
 async fn submit_patiently(api: &Api, request: &Request) -> Result<(), (Problem, bool)> {
     let (mut tries, mut may_exist) = (1..3, false);
     while let Err(problem) = request.caller.acts_in(submit::accept_one(api.clone(), request.clone())).await {

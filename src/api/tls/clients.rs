@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
@@ -88,7 +88,7 @@ fn read(file: &Path) -> Result<Arc<dyn ClientCertVerifier>, PairError> {
         let certificate = certificate.map_err(|_| PairError::Certificate)?;
         authorities.add(certificate).map_err(|_| PairError::Certificate)?;
     }
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(authorities), provider);
     // Fails if the file has no certificate.
     verifier.allow_unauthenticated().build().map_err(|_| PairError::Certificate)

@@ -9,7 +9,10 @@ use std::path::Path;
 use ciro_base::{egress, files};
 use ciro_domain::Timestamp;
 use ciro_mesh::Identity;
-use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::{
+    CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData as _,
+};
 
 use super::pair::{Files, Pair, PairError};
 
@@ -52,7 +55,7 @@ pub fn make(identity: &Identity, names: Vec<String>) -> Result<(String, String),
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, identity.id().to_string());
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    let extension = egress::node_extension(identity.id(), &key.public_key_der(), |text| identity.sign(text));
+    let extension = egress::node_extension(identity.id(), &key.subject_public_key_info(), |text| identity.sign(text));
     params.custom_extensions = vec![extension];
     Ok((params.self_signed(&key)?.pem(), key.serialize_pem()))
 }

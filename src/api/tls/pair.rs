@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ciro_domain::Timestamp;
 use ciro_submission::json_format::time;
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::aws_lc_rs;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{self, ServerConfig};
@@ -39,7 +39,7 @@ pub enum PairError {
     Key,
     #[error("the key is encrypted; remove its password with `openssl pkey -in FILE -out NEW_FILE`")]
     Encrypted,
-    #[error("the key is of an unknown kind; supported are RSA of 2048 to 4096 bits, P-256, P-384 and Ed25519")]
+    #[error("the key is of an unknown kind; supported are RSA of 2048 to 8192 bits, P-256, P-384, P-521 and Ed25519")]
     KeyKind,
     #[error("the key does not fit the certificate")]
     Mismatch,
@@ -115,7 +115,7 @@ fn server_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<ServerConfig, rustls::Error> {
-    let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let mut config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, key)?;

@@ -7,7 +7,7 @@ use ciro_domain::PeerId;
 use rcgen::CustomExtension;
 use reqwest::ClientBuilder;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use tokio_rustls::rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 
@@ -61,8 +61,8 @@ pub fn trusting_nodes(
     nodes: Vec<PeerId>,
     shown: Option<&[u8]>,
 ) -> Result<ClientBuilder, Error> {
-    let config = client_config(NodeVerifier { nodes, provider: ring::default_provider() }, shown)?;
-    Ok(builder.use_preconfigured_tls(config))
+    let config = client_config(NodeVerifier { nodes, provider: aws_lc_rs::default_provider() }, shown)?;
+    Ok(builder.tls_backend_preconfigured(config))
 }
 
 #[derive(Debug)]
@@ -114,7 +114,7 @@ impl ServerCertVerifier for NodeVerifier {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, KeyPair, PKCS_ED25519};
+    use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, PublicKeyData as _};
     use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
     use super::*;
@@ -129,11 +129,11 @@ mod tests {
     fn certificate(node: PeerId, identity: &KeyPair, key: &KeyPair) -> rcgen::Certificate {
         let sign = |text: &[u8]| {
             let identity = PrivatePkcs8KeyDer::from(identity.serialize_der());
-            let signer = ring::sign::any_eddsa_type(&identity).unwrap().choose_scheme(&[SignatureScheme::ED25519]);
+            let signer = aws_lc_rs::sign::any_eddsa_type(&identity).unwrap().choose_scheme(&[SignatureScheme::ED25519]);
             signer.unwrap().sign(text).unwrap()
         };
         let mut params = CertificateParams::new(vec!["elsewhere.example".to_owned()]).unwrap();
-        params.custom_extensions = vec![node_extension(node, &key.public_key_der(), sign)];
+        params.custom_extensions = vec![node_extension(node, &key.subject_public_key_info(), sign)];
         params.self_signed(key).unwrap()
     }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use reqwest::ClientBuilder;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
+use tokio_rustls::rustls::crypto::{self, WebPkiSupportedAlgorithms, aws_lc_rs};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject as _};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
@@ -41,7 +41,7 @@ impl Trust {
     pub fn only(check: Check, trusted: Vec<Authority>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        Self { check, trusted, roots, algorithms: ring::default_provider().signature_verification_algorithms }
+        Self { check, trusted, roots, algorithms: aws_lc_rs::default_provider().signature_verification_algorithms }
     }
 
     /// Trusts the well-known authorities, and these.
@@ -58,7 +58,7 @@ impl Trust {
 ///
 /// The certificate or its key is damaged, or they do not fit each other.
 pub fn client_config(verifier: impl ServerCertVerifier + 'static, shown: Option<&[u8]>) -> Result<ClientConfig, Error> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier));
@@ -71,7 +71,7 @@ pub fn client_config(verifier: impl ServerCertVerifier + 'static, shown: Option<
 /// Makes an HTTP client trust these certificates beside the well-known authorities.
 pub fn trusting(builder: ClientBuilder, authorities: &[Authority]) -> ClientBuilder {
     match client_config(Trust::public_and(authorities), None) {
-        Ok(config) => builder.use_preconfigured_tls(config),
+        Ok(config) => builder.tls_backend_preconfigured(config),
         // The library refuses its own defaults, and `build` reports that.
         Err(_) => builder,
     }
@@ -89,7 +89,7 @@ pub fn advice(message: &str) -> Option<&'static str> {
             "not valid for any names",
             "a name only in CN does not count; make the certificate with `-addext subjectAltName=DNS:HOST`",
         ),
-        ("HandshakeFailure", "the server's key must be RSA, P-256, P-384 or Ed25519, and not P-521"),
+        ("HandshakeFailure", "the server's key must be RSA, P-256, P-384, P-521 or Ed25519"),
     ]
     .into_iter()
     .find_map(|(words, advice)| message.contains(words).then_some(advice))

@@ -6,7 +6,7 @@ use std::os::unix::fs::symlink;
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 use crate::outputs::{NOTICE, Omitted, Outputs};

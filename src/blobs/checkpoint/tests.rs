@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use ciro_domain::Digest;
 use ciro_domain::files::{FileRef, PARTS_MAX};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use tempfile::{TempDir, tempdir};
 

@@ -130,7 +130,7 @@ impl Client {
     ///
     /// The HTTP client can not be started.
     pub fn local(socket: &Path, patience: Duration) -> Result<Self, Failure> {
-        let http = with_settings(reqwest::Client::builder()).unix_socket(socket).build();
+        let http = with_settings(egress::trusting(reqwest::Client::builder(), &[])).unix_socket(socket).build();
         let http = http.map_err(|error| Failure::because("start HTTP client", &error))?;
         // The name only fills the Host header.
         let client = Self::with(http, vec![parse("localhost")?], patience)?;

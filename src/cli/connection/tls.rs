@@ -60,7 +60,7 @@ pub fn trusting(
     let builder = reqwest::Client::builder();
     let made = if ids.is_empty() {
         let config = egress::client_config(egress::Trust::public_and(authorities), certificate);
-        config.map(|config| builder.use_preconfigured_tls(config))
+        config.map(|config| builder.tls_backend_preconfigured(config))
     } else {
         egress::trusting_nodes(builder, ids, certificate)
     };

@@ -140,7 +140,7 @@ fn with_next_steps(failure: Failure, id: &str) -> Failure {
 
 /// Prints why a job waits, for example because no worker runs its type, and again whenever that changes. Never returns.
 pub(crate) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infallible {
-    let Some(id) = id else { return std::future::pending().await };
+    let Some(id) = id else { std::future::pending().await };
     let (mut said, mut pause) = (String::new(), EXPLAIN_FIRST);
     loop {
         tokio::time::sleep(pause).await;

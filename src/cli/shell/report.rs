@@ -89,7 +89,7 @@ impl Report {
         let links = read(&self.directory.join("links"));
         let fields = Vec::from_iter(links.split(|byte| *byte == 0).map(|field| Path::new(OsStr::from_bytes(field))));
         let link_texts =
-            fields.chunks_exact(2).filter_map(|pair| Some((below(pair[0])?, pair[1].to_owned()))).collect();
+            fields.as_chunks().0.iter().filter_map(|&[link, text]| Some((below(link)?, text.to_owned()))).collect();
         let before = listing(&read(&self.directory.join("before"))).ok_or_else(incomplete)?;
         let after = listing(&read(&self.directory.join("after"))).ok_or_else(incomplete)?;
         let is_whole = self.directory.join("files").is_dir() && after.contains_key(Path::new(ENDED));

@@ -139,7 +139,7 @@ fn summary(job: &JobBody) -> Value {
 
 /// Shows the output of a completed job if it is a short text, otherwise how to get it.
 async fn show_output(client: &Client, job: &Job) -> Result<(), Failure> {
-    let Some(id) = Some(&job.id).filter(|_| job.state == JobState::Completed) else { return Ok(()) };
+    let Some(id) = (job.state == JobState::Completed).then_some(&job.id) else { return Ok(()) };
     // The job is complete, so an error while showing its result does not count.
     let Ok(result) = download::read_result(client, id).await else { return Ok(()) };
     let bytes = result.output.as_ref().and_then(|text| BASE64.decode(text).ok());

@@ -55,7 +55,7 @@ pub fn paragraph(text: &str) -> Result<(), Failure> {
 
 fn format_table(headings: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     if !headings.is_empty() {
         table.set_header(headings.iter().map(|heading| heading.to_uppercase()));
     }

@@ -113,7 +113,7 @@ impl NewNode {
 mod tests {
     use ciro_domain::PeerId;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     use super::*;
 

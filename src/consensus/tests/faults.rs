@@ -191,7 +191,7 @@ async fn a_new_leader_has_applied_all_acknowledged_writes() {
     let cluster = Cluster::new(3).await;
     let written = AtomicU64::new(0);
     let write = async {
-        for n in 0.. {
+        for n in 0..u64::MAX {
             submit_surely(&cluster, cluster.ids[n as usize % 3], n).await;
             written.store(n + 1, Ordering::SeqCst);
         }

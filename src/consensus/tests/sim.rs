@@ -33,7 +33,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::{AsyncRuntime as _, Config, Instant as _, SnapshotPolicy};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::clocks::Clock;
 use self::copies::SEATS;

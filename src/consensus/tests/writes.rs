@@ -115,7 +115,7 @@ async fn the_rest_of_a_batch_waits_for_a_busy_leader() {
     let (leader, _) = cluster.leader().await;
     let (busy, follower) = (cluster.client(leader), cluster.client(cluster.follower().await));
     let rival = async |first: u64| {
-        for turn in 0.. {
+        for turn in 0..u64::MAX {
             let commands = (0..10).map(|n| submission(first + turn * 10 + n)).collect();
             let _ = busy.submit_many(commands, LIMIT).await;
             tokio::time::sleep(Duration::from_millis(2)).await;

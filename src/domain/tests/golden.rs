@@ -16,7 +16,7 @@ use std::fmt::Write as _;
 use goldenscript::{ArgumentConsumer, Command as Line};
 
 use self::arguments::{
-    draft_register, draft_submit, job_arg, milliseconds, number, sink, text, with_duration, worker_arg,
+    Parsed as _, draft_register, draft_submit, job_arg, milliseconds, number, sink, text, with_duration, worker_arg,
 };
 use super::fixture::{check, complete, fail, job, keep, reread, worker};
 use crate::apply::Position;
@@ -41,17 +41,19 @@ struct Story {
 }
 
 impl goldenscript::Runner for Story {
-    fn run(&mut self, line: &Line) -> Outcome<String> {
+    type Command = Line;
+
+    fn run(&mut self, line: &Line, _: &goldenscript::Context) -> Outcome<String> {
         let mut args = line.consume_args();
-        if let Some(at) = args.lookup("at") {
-            self.at = milliseconds(&at.value)?;
+        if let Some(at) = args.take_key("at") {
+            self.at = milliseconds(at)?;
         }
-        self.term = args.lookup_parse("term")?.unwrap_or(self.term);
+        self.term = args.parsed("term")?.unwrap_or(self.term);
         let text = match self.command(&line.name, &mut args)? {
             Some(command) => self.apply(command),
             None => self.look(&line.name, &mut args)?,
         };
-        args.reject_rest()?;
+        args.reject_next()?;
         Ok(text)
     }
 
@@ -75,7 +77,7 @@ impl Story {
             "resume" => Command::Resume { worker: worker_arg(args)? },
             "verdict" => {
                 let worker = worker_arg(args)?;
-                let verdict = match args.next_pos().ok_or("verdict?")?.value.as_str() {
+                let verdict = match args.next_pos().ok_or("verdict?")? {
                     "online" => Liveness::Online,
                     "unhealthy" => Liveness::Unhealthy,
                     "offline" => Liveness::Offline,
@@ -83,12 +85,12 @@ impl Story {
                 };
                 Command::SetLiveness { worker, liveness: verdict }
             }
-            "rules" => Command::SetRules(Rules { completed: args.lookup_parse("completed")?.unwrap_or(15), ..RULES }),
+            "rules" => Command::SetRules(Rules { completed: args.parsed("completed")?.unwrap_or(15), ..RULES }),
             "retry" => Command::Retry { job: job_arg(args)? },
             "deadline" => Command::PassDeadline { job: job_arg(args)? },
             "delivered" => {
-                let sink = sink(&args.next_pos().ok_or("sink?")?.value)?;
-                Command::Delivered { sink, through: args.lookup_parse("through")?.ok_or("through?")? }
+                let sink = sink(args.next_pos().ok_or("sink?")?)?;
+                Command::Delivered { sink, through: args.parsed("through")?.ok_or("through?")? }
             }
             _ => return self.feature_command(name, args),
         }))
@@ -102,17 +104,17 @@ impl Story {
         let id = self.job_or_check(args)?;
         let known = self.state.job(id);
         let current = known.map_or(0, |job| job.attempt);
-        let named = args.lookup("worker").map(|arg| number(&arg.value, 'w')).transpose()?.map(worker);
+        let named = args.take_key("worker").map(|arg| number(arg, 'w')).transpose()?.map(worker);
         let mine = known.and_then(|job| job.run_of(named?)).map(|run| run.attempt);
         let attempt = mine.filter(|_| name != "assign").unwrap_or(current + u32::from(name == "assign"));
-        let attempt = args.lookup_parse("attempt")?.unwrap_or(attempt);
+        let attempt = args.parsed("attempt")?.unwrap_or(attempt);
         let holder = known.and_then(|job| job.runs.last()).map(|run| run.award.worker);
         let worker = named.or(holder).unwrap_or_default();
         let lease_ms = milliseconds(&text(args, "lease", "30s"))?;
         Ok(Some(match name {
             "assign" => {
-                let price = Price(args.lookup_parse("price")?.unwrap_or(5));
-                match args.lookup_parse("hourly")?.map(Price) {
+                let price = Price(args.parsed("price")?.unwrap_or(5));
+                match args.parsed("hourly")?.map(Price) {
                     Some(hourly_part) => {
                         Command::AssignHourly { job: id, attempt, worker, price, lease_ms, evidence: None, hourly_part }
                     }
@@ -123,14 +125,14 @@ impl Story {
             "renew" => Command::Renew { job: id, attempt, lease_ms },
             "expire" => Command::Expire { job: id, attempt },
             "decline" => Command::Decline { job: id, attempt, worker },
-            "complete" => match args.lookup_parse("kept")? {
+            "complete" => match args.parsed("kept")? {
                 Some(size) => keep(id, attempt, worker, size),
                 None => with_duration(complete(id, attempt, worker, text(args, "output", "done").as_bytes()), args)?,
             },
             _ => {
-                let mut command = fail(id, attempt, worker, args.lookup_parse("retryable")?.unwrap_or(true));
-                if let (Command::Fail(fail), Some(code)) = (&mut command, args.lookup("code")) {
-                    fail.code.clone_from(&code.value);
+                let mut command = fail(id, attempt, worker, args.parsed("retryable")?.unwrap_or(true));
+                if let (Command::Fail(fail), Some(code)) = (&mut command, args.take_key("code")) {
+                    code.clone_into(&mut fail.code);
                 }
                 with_duration(command, args)?
             }
@@ -250,7 +252,7 @@ impl Story {
             "worker" => self.worker_line(worker_arg(args)?),
             // Sets a reputation directly.
             "trust" => {
-                let (worker, value) = (worker_arg(args)?, args.lookup_parse("to")?.ok_or("to?")?);
+                let (worker, value) = (worker_arg(args)?, args.parsed("to")?.ok_or("to?")?);
                 let worker = self.state.workers.get_mut(&worker).ok_or("no such worker")?;
                 std::sync::Arc::make_mut(worker).reputation = value;
                 String::new()
@@ -265,7 +267,7 @@ impl Story {
             "workers" => lines(self.state.workers().map(|worker| self.worker_line(worker.id))),
             "bytes" => self.bytes_line(job_arg(args)?),
             "history" => self.history(job_arg(args)?)?,
-            "journal" => self.journal(args.lookup_parse("after")?.unwrap_or(0)),
+            "journal" => self.journal(args.parsed("after")?.unwrap_or(0)),
             "misfits" => self.misfits(job_arg(args)?, worker_arg(args)?)?,
             "counts" => {
                 let counts = self.state.job_counts().into_iter().filter(|(_, count)| *count > 0);
@@ -288,9 +290,9 @@ impl Story {
 
     fn set_limits(&mut self, args: &mut ArgumentConsumer<'_>) -> Outcome<String> {
         let limits = &mut self.state.limits;
-        for arg in args.rest_key() {
-            let value = arg.parse()?;
-            match arg.name() {
+        while let Some((name, value)) = args.next_key() {
+            let value = value.parse()?;
+            match name {
                 "backlog" => limits.backlog = value,
                 "classes" => limits.classes = value,
                 "classes_in_all" => limits.classes_in_all = value,

@@ -235,7 +235,7 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.requires_ssh().then_some(b'S'));
     bytes.extend(spec.is_preemptible().then_some(b'P'));
     bytes.extend(spec.shared().first().map(|_| b's'));
-    bytes.extend(spec.shared_schemes().into_iter().flat_map(|scheme| scheme.bytes().chain([b':'])));
+    bytes.extend(spec.shared_schemes().into_iter().flat_map(|scheme| scheme.bytes().chain(*b":")));
     bytes.extend(spec.image_options().map(|_| b'i'));
     let env = spec.env().into_iter().flat_map(|env| env.keys()).map(|name| (b'=', name));
     for (mark, name) in env.chain(spec.secret_names().iter().map(|name| (b'!', name))) {

@@ -13,7 +13,7 @@ use ciro_domain::files::FileRef;
 use ciro_domain::{Digest, NodeId, PeerId};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::census::Census;
 use crate::inventory::Inventory;

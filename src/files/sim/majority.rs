@@ -10,7 +10,7 @@ use ciro_base::clock;
 use ciro_domain::{NodeId, PeerId};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::copy_order::{CopyOrder, Uplink, Voter};
 

@@ -7,7 +7,7 @@ use ciro_domain::Timestamp;
 use ciro_domain::jobs::callback::{PendingCallback, ResultSummary};
 use ciro_domain::jobs::job::JobError;
 use ciro_submission::json_format::{base64, time};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit as _, Mac};
 use serde::Serialize;
 use sha2::Sha256;
 

@@ -8,7 +8,7 @@ use ciro_domain::testing::fixtures;
 use ciro_domain::{Digest, JobSpec, LogEntry, PeerId, Price};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 

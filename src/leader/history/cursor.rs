@@ -54,7 +54,7 @@ mod tests {
     use ciro_domain::testing::fixtures;
     use ciro_domain::{Command, Digest, JobId, LogEntry};
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

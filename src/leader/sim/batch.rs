@@ -14,7 +14,7 @@ use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, Digest, JobId, Price};
 use ciro_mesh::Identity;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::cheats::{Act, Cheat, JUNK, is_first_of_lot};
 use super::rounds::{Bidder, Reported, Rounds, SLOTS, registration, submission};

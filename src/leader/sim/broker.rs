@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_domain::journal::kafka::Partition;
 use ciro_kafka::Message;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::world::World;
 use crate::sim_duties::Records;

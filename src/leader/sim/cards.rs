@@ -8,7 +8,7 @@ use ciro_domain::jobs::resources::{FEATURE, Resources};
 use ciro_domain::workers::worker::Capabilities;
 use ciro_worker::machine::gpu::{Card, Gpus};
 use ciro_worker::machine::resource_pool::{ResourcePool, Wanted};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use crate::sim_duties::Key;

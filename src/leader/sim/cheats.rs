@@ -1,7 +1,7 @@
 //! The ways in which a simulated stranger cheats. All cheats have one owner.
 
 use ciro_domain::{JobId, State};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 /// Seeds from this one on have feature level 4, two trusted workers, cheats and checked jobs.

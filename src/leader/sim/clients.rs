@@ -7,7 +7,7 @@ use ciro_domain::jobs::messages::Submit;
 use ciro_domain::money::chain::{ChainCommand, Confirmation, Policy, SettlementTerms, Stage};
 use ciro_domain::trust::check::Check;
 use ciro_domain::{Command, Digest, JobId, Price, Timestamp};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::cards::draw_reservation;

@@ -15,7 +15,7 @@ use ciro_domain::jobs::run::Run;
 use ciro_domain::jobs::ssh::Ssh;
 use ciro_domain::money::model_tokens::{Delivered, TokenPrices, Usage};
 use ciro_domain::{Command, Digest, Job, JobSpec, Price};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::world::{NODES, World};
 

@@ -13,7 +13,7 @@ use ciro_domain::basics::felt::Felt;
 use ciro_domain::journal::kafka::{Ingest, IntakeItem, Item};
 use ciro_domain::money::chain::{Block, ChainCommand, Transaction};
 use ciro_domain::{Command, Digest, WorkerId};
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::sync::oneshot;
 
 use super::broker::{PARTITION, Sent};

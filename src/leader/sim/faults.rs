@@ -1,7 +1,7 @@
 //! Kinds and rates of faults. They are random for each seed, so some seeds have many faults of one kind and none of
 //! another. After [`QUIET`] there are no new faults.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::world::{NODES, World, note};

@@ -19,7 +19,7 @@ use ciro_domain::market::shares::{Limit, ShareCommand};
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, Digest, Price};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::rounds::Rounds;
 use crate::sim_duties::{Market, is_for};

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use ciro_domain::apply::Position;
 use ciro_domain::command::{Applied, Reply};
 use ciro_domain::{Command, Digest, LogEntry, Timestamp};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::faults::Defect;
 use super::world::{NODES, World, note};

@@ -19,7 +19,7 @@ use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, JobId, JobSpec, JobState, Price, WorkerId};
 use ciro_mesh::Identity;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use self::hands::{Conduct, Hand};
 use super::rounds::{Reported, Rounds, submission};

@@ -5,7 +5,7 @@ use ciro_domain::basics::feature_level::{BILLS, Rule};
 use ciro_domain::money::books::{BalanceChange, BooksCommand};
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, Digest, Price, State};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::world::{NODES, World};
 

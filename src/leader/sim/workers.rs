@@ -22,7 +22,7 @@ use ciro_mesh::Audience;
 use ciro_mesh::Identity;
 use ciro_worker::bids::bidder::{self, JobTypeTerms, WorkerCapacity};
 use ciro_worker::{AssignmentAnswer, RunningAttempts};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::Receiver;
 

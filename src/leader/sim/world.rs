@@ -10,7 +10,7 @@ use ciro_base::clock;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::Timestamp;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::broker::Broker;
 use super::cheats::FIRST_SEED;

@@ -6,7 +6,7 @@ use ciro_base::soft_state::heartbeats::REST;
 use ciro_base::soft_state::{Progress, UnavailableType};
 use ciro_base::wire::proto::mesh::v1::{AttemptProgress, Heartbeat};
 use ciro_base::{clock, wire};
-use rand::Rng;
+use rand::RngExt;
 
 use crate::attempts::running_attempts::Key;
 use crate::machine::Gauge;

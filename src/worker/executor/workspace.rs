@@ -216,7 +216,7 @@ pub(super) fn allow_running(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::fs::Permissions;
-    use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
+    use std::os::unix::fs::{chown, symlink};
 
     use ciro_domain::JobId;
     use nix::unistd::{Uid, setfsuid};

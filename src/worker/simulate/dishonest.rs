@@ -152,7 +152,7 @@ impl DishonestWorker {
 
     fn shout(&self) {
         let mut garbage = vec![0; GARBAGE];
-        rand::RngCore::fill_bytes(&mut rand::rng(), &mut garbage);
+        rand::Rng::fill_bytes(&mut rand::rng(), &mut garbage);
         match rand::random_range(0..4u8) {
             0 => self.publish(Topic::Heartbeats, garbage.into()),
             1 => self.publish(Topic::Bids, garbage.into()),

@@ -33,7 +33,7 @@ static DECLARING: Mutex<()> = Mutex::const_new(());
 impl AccountClient {
     pub async fn of(devnet: &Devnet, account: &Account) -> Self {
         // A busy devnet needs more than 30 s to compile a class.
-        let http = reqwest::Client::builder().timeout(secs(300)).no_proxy().build().unwrap();
+        let http = starknet_reqwest::Client::builder().timeout(secs(300)).no_proxy().build().unwrap();
         let url = reqwest::Url::parse(&devnet.url).unwrap();
         let provider = JsonRpcClient::new(HttpTransport::new_with_client(url, http));
         let chain = provider.chain_id().await.unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use rand::Rng as _;
+use rand::RngExt as _;
 use serde_json::json;
 
 use crate::chain::checks;

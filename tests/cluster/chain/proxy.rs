@@ -10,7 +10,7 @@ use std::time::Duration;
 use ciro_base::tasks::Tasks;
 use ciro_base::test_http::{Connection, Listener, Request, response};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 use tokio::sync::watch;
 

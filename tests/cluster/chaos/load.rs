@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ciro_domain::JobId;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 

@@ -7,7 +7,7 @@ use ciro_base::tasks::Tasks;
 use ciro_kafka::{Delivery, Message};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::MissedTickBehavior;
 
 use crate::harness::checks::FINALS;

@@ -80,7 +80,7 @@ fn same_as(events: &[Event], dir: &Path, scratch: &Path) {
 /// Random numbers of events before which the power fails, in order.
 fn any(events: &[Event], seed: u64, count: usize) -> Vec<usize> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut at: Vec<usize> = (0..count).map(|_| rand::Rng::random_range(&mut rng, 0..=events.len())).collect();
+    let mut at: Vec<usize> = (0..count).map(|_| rand::RngExt::random_range(&mut rng, 0..=events.len())).collect();
     at.sort_unstable();
     at
 }

@@ -20,7 +20,7 @@ use openraft::storage::{
 };
 use openraft::vote::RaftLeaderId;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::{OWNER, open_store};
 use crate::codec::{Blob, Encoded, EncodedEntry, encode, record};

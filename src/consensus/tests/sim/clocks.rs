@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ciro_domain::Timestamp;
 use openraft::{AsyncRuntime as _, Instant as _};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::runtime::{Instant, Runtime};
 use super::{NODES, World};

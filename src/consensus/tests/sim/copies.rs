@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{AsyncRuntime as _, Instant as _};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::pauses::is_paused;
 use super::runtime::{Instant, Runtime};

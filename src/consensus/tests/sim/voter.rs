@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::TransferLeaderRequest;
 use openraft::{AsyncRuntime as _, Instant as _, ServerState};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::runtime::{Instant, Runtime};
 use super::{Bug, Incarnation, NODES, Raft, id, settings};

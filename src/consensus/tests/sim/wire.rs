@@ -13,7 +13,7 @@ use openraft::network::RPCOption;
 use openraft::raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::{AsyncRuntime as _, Instant as _};
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::runtime::{Instant, Runtime, spawn_in};
 use super::voter::Voter;

@@ -226,10 +226,10 @@ pub fn index(head_bytes: &[u8; HEAD], rest: &[u8]) -> Result<Vec<Entry>, Damage>
     if entries.len() != usize::try_from(head.jobs).unwrap_or(usize::MAX).saturating_mul(ENTRY) {
         return Err(Damage("its index is not of its jobs"));
     }
-    entries.chunks_exact(ENTRY).map(entry).collect()
+    entries.as_chunks().0.iter().map(entry).collect()
 }
 
-fn entry(bytes: &[u8]) -> Result<Entry, Damage> {
+fn entry(bytes: &[u8; ENTRY]) -> Result<Entry, Damage> {
     let mut id = [0; 16];
     let (name, rest) = bytes.split_at(16);
     id.copy_from_slice(name);

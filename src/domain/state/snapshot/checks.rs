@@ -113,7 +113,7 @@ pub(super) fn check_bytes(
 ) -> Result<(), Error> {
     let mut present = [0usize; 2];
     for (id, job) in jobs.iter() {
-        let input = Some(job.spec.input.size).filter(|_| keeps_payload(job));
+        let input = keeps_payload(job).then_some(job.spec.input.size);
         let output = job.outcome.as_ref().and_then(Outcome::inline_size);
         for (place, (wanted, found)) in [(input, payloads.get(id)), (output, outputs.get(id))].into_iter().enumerate() {
             let size = found.map(|bytes| u64::try_from(bytes.len()).unwrap_or(u64::MAX));

@@ -15,27 +15,27 @@ pub(super) fn draft_submit(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> 
     let payload = text(args, "payload", "input");
     let mut spec = spec(payload.as_bytes());
     spec.kind = text(args, "type", "sha256");
-    spec.priority = args.lookup_parse("priority")?.unwrap_or(spec.priority);
-    spec.max_price = args.lookup_parse("max_price")?.map(Price);
-    spec.price_escalation = match (args.lookup_parse("start")?, args.lookup_parse("step")?) {
+    spec.priority = args.parsed("priority")?.unwrap_or(spec.priority);
+    spec.max_price = args.parsed("max_price")?.map(Price);
+    spec.price_escalation = match (args.parsed("start")?, args.parsed("step")?) {
         (Some(start), Some(step)) => Some(Escalation { start: Price(start), step: Price(step), every_secs: 10 }),
         _ => None,
     };
-    spec.deadline = args.lookup("deadline").map(|arg| milliseconds(&arg.value)).transpose()?.map(Timestamp);
-    spec.redundancy = args.lookup_parse("redundancy")?.unwrap_or(1);
-    spec.retry.max_attempts = args.lookup_parse("max_attempts")?.unwrap_or(spec.retry.max_attempts);
-    spec.requirements.min_cpu_cores = args.lookup_parse("cpu")?.unwrap_or(0);
-    spec.client_address = args.lookup("client").map(|arg| arg.value.as_str().into());
-    spec.timeout_secs = args.lookup_parse("timeout")?.unwrap_or(spec.timeout_secs);
+    spec.deadline = args.take_key("deadline").map(milliseconds).transpose()?.map(Timestamp);
+    spec.redundancy = args.parsed("redundancy")?.unwrap_or(1);
+    spec.retry.max_attempts = args.parsed("max_attempts")?.unwrap_or(spec.retry.max_attempts);
+    spec.requirements.min_cpu_cores = args.parsed("cpu")?.unwrap_or(0);
+    spec.client_address = args.take_key("client").map(|arg| arg.into());
+    spec.timeout_secs = args.parsed("timeout")?.unwrap_or(spec.timeout_secs);
     super::features::extend(&mut spec, args)?;
     Ok(submit(id, spec, payload.as_bytes()))
 }
 
 pub(super) fn draft_register(args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {
-    let mut command = register(worker_arg(args)?, args.lookup_parse("max")?.unwrap_or(2));
+    let mut command = register(worker_arg(args)?, args.parsed("max")?.unwrap_or(2));
     if let Command::RegisterWorker { capabilities, .. } = &mut command {
-        capabilities.cpu_cores = args.lookup_parse("cpu")?.unwrap_or(capabilities.cpu_cores);
-        if args.next_pos().is_some_and(|arg| arg.value == "hourly") {
+        capabilities.cpu_cores = args.parsed("cpu")?.unwrap_or(capabilities.cpu_cores);
+        if args.next_pos().is_some_and(|arg| arg == "hourly") {
             let features = ["metered", "checkpoints", "checkpoints:sha256"].map(str::to_owned);
             capabilities.extensions = [WorkerExtension::Features(features.into())].into();
         }
@@ -45,7 +45,7 @@ pub(super) fn draft_register(args: &mut ArgumentConsumer<'_>) -> Outcome<Command
 
 /// Adds the run time that a report names with `took`.
 pub(super) fn with_duration(report: Command, args: &mut ArgumentConsumer<'_>) -> Outcome<Command> {
-    let Some(duration_ms) = args.lookup("took").map(|arg| milliseconds(&arg.value)).transpose()? else {
+    let Some(duration_ms) = args.take_key("took").map(milliseconds).transpose()? else {
         return Ok(report);
     };
     Ok(match report {
@@ -55,12 +55,23 @@ pub(super) fn with_duration(report: Command, args: &mut ArgumentConsumer<'_>) ->
     })
 }
 
+pub(super) trait Parsed {
+    /// Takes the value of this key, if the line has it.
+    fn parsed<T: std::str::FromStr<Err: std::error::Error + 'static>>(&mut self, key: &str) -> Outcome<Option<T>>;
+}
+
+impl Parsed for ArgumentConsumer<'_> {
+    fn parsed<T: std::str::FromStr<Err: std::error::Error + 'static>>(&mut self, key: &str) -> Outcome<Option<T>> {
+        Ok(self.take_key(key).map(str::parse).transpose()?)
+    }
+}
+
 pub(super) fn job_arg(args: &mut ArgumentConsumer<'_>) -> Outcome<JobId> {
-    Ok(job(number(&args.next_pos().ok_or("job?")?.value, 'j')?))
+    Ok(job(number(args.next_pos().ok_or("job?")?, 'j')?))
 }
 
 pub(super) fn worker_arg(args: &mut ArgumentConsumer<'_>) -> Outcome<WorkerId> {
-    Ok(worker(number(&args.next_pos().ok_or("worker?")?.value, 'w')?))
+    Ok(worker(number(args.next_pos().ok_or("worker?")?, 'w')?))
 }
 
 pub(super) fn number(name: &str, prefix: char) -> Outcome<u8> {
@@ -68,7 +79,7 @@ pub(super) fn number(name: &str, prefix: char) -> Outcome<u8> {
 }
 
 pub(super) fn text(args: &mut ArgumentConsumer<'_>, key: &str, default: &str) -> String {
-    args.lookup(key).map_or(default, |arg| &arg.value).to_owned()
+    args.take_key(key).unwrap_or(default).to_owned()
 }
 
 pub(super) fn sink(name: &str) -> Outcome<Sink> {

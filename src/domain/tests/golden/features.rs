@@ -2,7 +2,7 @@
 
 use goldenscript::ArgumentConsumer;
 
-use super::arguments::{job_arg, milliseconds, number, text, worker_arg};
+use super::arguments::{Parsed as _, job_arg, milliseconds, number, text, worker_arg};
 use super::{Outcome, Story, lines, name_of, time};
 use crate::access::AccessCommand;
 use crate::files::{Copies, FileCommand, FileRef, Object};
@@ -16,14 +16,14 @@ use crate::{Command, Digest, JobId, JobSpec, Timestamp};
 
 /// Reads the options of `submit` that are extensions.
 pub(super) fn extend(spec: &mut JobSpec, args: &mut ArgumentConsumer<'_>) -> Outcome<()> {
-    if let Some(secs) = args.lookup_parse("save_every")? {
+    if let Some(secs) = args.parsed("save_every")? {
         spec.extensions = [JobExtension::SaveEverySecs(secs), JobExtension::Metered].into();
     }
-    if let Some(parent) = args.lookup("after") {
-        spec.set_extension(JobExtension::After([job(number(&parent.value, 'j')?)].into()));
+    if let Some(parent) = args.take_key("after") {
+        spec.set_extension(JobExtension::After([job(number(parent, 'j')?)].into()));
     }
-    for option in args.rest_pos() {
-        spec.set_extension(match option.value.as_str() {
+    while let Some(option) = args.next_pos() {
+        spec.set_extension(match option {
             "metered" => JobExtension::Metered,
             "exit_is_final" => JobExtension::ExitIsFinal,
             "check" => JobExtension::Check(Check { budget_permille: 1_000, ..Check::default() }.into()),
@@ -39,7 +39,7 @@ impl Story {
             "raise" => Command::RaiseLevel { to: self.state.level() + 1 },
             "vouch" => Command::Access(AccessCommand::TrustWorker(worker_arg(args)?)),
             "close" => {
-                let lot = args.lookup_parse("lot")?.ok_or("lot?")?;
+                let lot = args.parsed("lot")?.ok_or("lot?")?;
                 Command::Lot(LotCommand::Close { lot, seed: Digest::default() })
             }
             "follow" => Command::Child(self.due_for_child(job_arg(args)?)?),

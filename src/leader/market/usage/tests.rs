@@ -2,7 +2,7 @@
 
 use ciro_domain::testing::fixtures;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
 

@@ -18,7 +18,7 @@ use ciro_domain::testing::fixtures;
 use ciro_domain::workers::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, Price, WorkerId};
 use ciro_mesh::Identity;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::record::Record;

@@ -7,7 +7,7 @@ use ciro_domain::jobs::messages::Submit;
 use ciro_domain::jobs::resources::Resources;
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, Digest, JobId, JobSpec, JobState, Price};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::record::{Record, Work};

@@ -7,7 +7,7 @@ use ciro_domain::Price;
 use ciro_domain::jobs::extension::WorkerExtension;
 use ciro_domain::money::metering;
 use ciro_worker::RunningAttempts;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::SimWorker;

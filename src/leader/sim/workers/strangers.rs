@@ -10,7 +10,7 @@ use ciro_domain::jobs::run::Run;
 use ciro_domain::money::metering;
 use ciro_domain::{Command, JobId, Price};
 use ciro_mesh::Identity;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
 use super::SimWorker;

@@ -152,7 +152,7 @@ impl Creation<'_> {
 
     fn workdir(&self) -> &str {
         let keeps = self.work.extras.image_options.image_defaults;
-        let of_image = Some(&self.image.config.working_dir).filter(|_| keeps || self.container.args.is_empty());
+        let of_image = (keeps || self.container.args.is_empty()).then_some(&self.image.config.working_dir);
         let named = [Some(&self.container.workdir), of_image].into_iter().flatten().find(|path| !path.is_empty());
         named.map_or(if keeps { "/" } else { WORK }, String::as_str)
     }

@@ -119,7 +119,7 @@ impl Server {
             return connected.map(drop).map_err(|error| error.to_string());
         };
         // The headers may have credentials, which are for the server alone.
-        let headers = Some(&self.headers).filter(|_| url.origin() == self.url.origin());
+        let headers = (url.origin() == self.url.origin()).then_some(&self.headers);
         let request = self.client.get(url.clone()).headers(headers.cloned().unwrap_or_default());
         let response = request.send().await.map_err(|error| cause(&error))?;
         match response.status() {

@@ -6,7 +6,7 @@
 use std::io::{Read, Write};
 use std::time::Instant;
 
-use rand::RngCore;
+use rand::Rng;
 use wasmi::{Caller, Error, ExternType, Linker, Memory, Module, Val};
 
 use ciro_base::clock;

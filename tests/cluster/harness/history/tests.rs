@@ -3,7 +3,7 @@
 //! These tests need no cluster and no clock: `cargo t --test cluster harness::history::`.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::model::{Answer, Call, Observed, Phase};
 use super::{Consistency, History, NEVER, Op, Request, check_all};
