@@ -17,7 +17,6 @@
 //! A stream reads from the journal at the speed of its client, and buffers at most [`AHEAD`] events for it.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use ciro_domain::JobId;
@@ -164,7 +163,7 @@ async fn stream(api: Api, request: Request) -> Result<Response, Problem> {
     }
     let tasks = api.tasks.clone();
     tasks.spawn_until_stopped("event stream", feed(api, start, selection, out, permit));
-    let events = ReceiverStream::new(events).map(Ok::<_, Infallible>);
+    let events = ReceiverStream::new(events).map(Ok::<_, !>);
     let mut response = warp::sse::reply(warp::sse::keep_alive().stream(events)).into_response();
     // Without this header, nginx buffers events until it has a few KiB.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

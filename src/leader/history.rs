@@ -14,7 +14,6 @@ mod maintenance;
 mod overlap;
 mod writer;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use ciro_base::clock::Backoff;
@@ -48,7 +47,7 @@ async fn connect_and_write(
     database: &Handle,
     backoff: &mut Backoff,
     overlap: &mut Overlap,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let mut writer = Writer::connect(term, database).await?;
     let write = async {
         loop {

@@ -123,11 +123,7 @@ impl KafkaIntake {
     }
 
     /// Reads until an error requires a restart. Keeps the reader if it can be reused.
-    async fn session(
-        &self,
-        reader: &mut Option<kafka::Reader>,
-        alarm: &Alarm,
-    ) -> Result<std::convert::Infallible, IntakeError> {
+    async fn session(&self, reader: &mut Option<kafka::Reader>, alarm: &Alarm) -> Result<!, IntakeError> {
         let reader = match reader {
             Some(reader) => reader,
             none => none.insert(self.handle.reader()?),

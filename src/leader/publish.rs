@@ -246,7 +246,7 @@ impl<'a> Publisher<'a> {
     }
 
     /// Sends batch after batch until something fails.
-    async fn publish(&self, slot: &mut Option<Sender>) -> Result<std::convert::Infallible, StopReason> {
+    async fn publish(&self, slot: &mut Option<Sender>) -> Result<!, StopReason> {
         if slot.is_none() {
             *slot = Some(self.open().await?);
         }

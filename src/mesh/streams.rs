@@ -6,7 +6,6 @@
 //! streams.
 
 use std::collections::{HashMap, VecDeque};
-use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -70,7 +69,7 @@ pub(super) struct Behaviour {
     names: HashMap<Purpose, StreamProtocol>,
     served: Protocols,
     accepted: mpsc::Sender<Inbound>,
-    events: VecDeque<ToSwarm<Infallible, Ask>>,
+    events: VecDeque<ToSwarm<!, Ask>>,
 }
 
 /// A request to one connection's handler.
@@ -110,7 +109,7 @@ struct NotEd25519;
 
 impl NetworkBehaviour for Behaviour {
     type ConnectionHandler = Handler;
-    type ToSwarm = Infallible;
+    type ToSwarm = !;
 
     fn handle_established_inbound_connection(
         &mut self,
@@ -163,7 +162,7 @@ impl Handler {
 
 impl ConnectionHandler for Handler {
     type FromBehaviour = Ask;
-    type ToBehaviour = Infallible;
+    type ToBehaviour = !;
     type InboundProtocol = Negotiate;
     type OutboundProtocol = Negotiate;
     type InboundOpenInfo = ();
@@ -174,7 +173,7 @@ impl ConnectionHandler for Handler {
         SubstreamProtocol::new(Negotiate { names }, ()).with_timeout(NEGOTIATION)
     }
 
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Negotiate, Opened, Infallible>> {
+    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ConnectionHandlerEvent<Negotiate, Opened, !>> {
         while let Some(Ask { protocol, reply }) = self.asked.pop_front() {
             if reply.is_closed() {
                 continue;
@@ -229,8 +228,8 @@ impl UpgradeInfo for Negotiate {
 
 impl InboundUpgrade<Stream> for Negotiate {
     type Output = (Stream, StreamProtocol);
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Output, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Self::Output, !>>;
 
     fn upgrade_inbound(self, stream: Stream, name: StreamProtocol) -> Self::Future {
         ready(Ok((stream, name)))
@@ -239,8 +238,8 @@ impl InboundUpgrade<Stream> for Negotiate {
 
 impl OutboundUpgrade<Stream> for Negotiate {
     type Output = (Stream, StreamProtocol);
-    type Error = Infallible;
-    type Future = Ready<Result<Self::Output, Infallible>>;
+    type Error = !;
+    type Future = Ready<Result<Self::Output, !>>;
 
     fn upgrade_outbound(self, stream: Stream, name: StreamProtocol) -> Self::Future {
         ready(Ok((stream, name)))

@@ -1,6 +1,5 @@
 //! The transports of the swarm, TCP and QUIC, with their time limits and flow-control windows.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -141,6 +140,6 @@ fn multiplexing(window: u32) -> yamux::Config {
     config
 }
 
-fn never(error: Infallible) -> Error {
+fn never(error: !) -> Error {
     match error {}
 }

@@ -2,7 +2,6 @@
 //!
 //! On a terminal the shell reads the files of a login shell, but keeps the job's `PATH`, which /etc/profile replaces.
 
-use std::convert::Infallible;
 use std::env;
 use std::ffi::OsStr;
 use std::io::{self, PipeReader, Write as _};
@@ -58,7 +57,7 @@ fn obey_file_modes() -> io::Result<()> {
 }
 
 /// Replaces this process by a shell, which runs `command` if there is one.
-pub(crate) fn become_shell(job: &str, has_terminal: bool, command: Option<&OsStr>) -> io::Result<Infallible> {
+pub(crate) fn become_shell(job: &str, has_terminal: bool, command: Option<&OsStr>) -> io::Result<!> {
     leave_server(has_terminal)?;
     let program = find("bash").or_else(|| find("sh"));
     let program = program.ok_or_else(|| io::Error::other("the job has no shell: its image needs bash or sh"))?;

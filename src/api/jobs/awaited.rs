@@ -8,7 +8,6 @@
 //!   submission with the same key.
 //! * A submission is never refused because it cannot wait. Then its jobs' lines come at once, and name the cause.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -174,7 +173,7 @@ impl Wait {
     }
 }
 
-type Line = Result<Bytes, Infallible>;
+type Line = Result<Bytes, !>;
 
 async fn send_spaces(out: &mpsc::Sender<Line>) {
     loop {

@@ -1,6 +1,5 @@
 //! The account and its private key.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -79,10 +78,10 @@ type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Written out as `async_trait` would expand it.
 impl Signer for Key {
-    type GetPublicKeyError = Infallible;
+    type GetPublicKeyError = !;
     type SignError = EcdsaSignError;
 
-    fn get_public_key<'this, 'later>(&'this self) -> Later<'later, Result<VerifyingKey, Infallible>>
+    fn get_public_key<'this, 'later>(&'this self) -> Later<'later, Result<VerifyingKey, !>>
     where
         'this: 'later,
         Self: 'later,

@@ -66,7 +66,7 @@ pub struct StatsArgs {
 }
 
 /// A day stands for its start in UTC. Nodes check all other forms.
-pub(crate) fn time(text: &str) -> Result<String, std::convert::Infallible> {
+pub(crate) fn time(text: &str) -> Result<String, !> {
     if let Some(ms) = ciro_base::text_input::parse_duration(text, 1) {
         return Ok(ciro_submission::json_format::time(ciro_domain::Timestamp(
             ciro_base::clock::now().0.saturating_sub(ms),

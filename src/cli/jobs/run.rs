@@ -146,7 +146,7 @@ fn next_steps(id: &str) -> String {
 }
 
 /// Prints the progress that the job reports, whenever it changes.
-async fn say_progress(client: &Client, id: &str) -> std::convert::Infallible {
+async fn say_progress(client: &Client, id: &str) -> ! {
     let (call, mut said) = (crate::connection::call::Call::get(format!("{}/status", job_path(id))), String::new());
     loop {
         tokio::time::sleep(Duration::from_secs(2)).await;

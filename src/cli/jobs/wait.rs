@@ -1,6 +1,5 @@
 //! Waits for a job to end, and turns its end into the result of the command.
 
-use std::convert::Infallible;
 use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -139,7 +138,7 @@ fn with_next_steps(failure: Failure, id: &str) -> Failure {
 }
 
 /// Prints why a job waits, for example because no worker runs its type, and again whenever that changes. Never returns.
-pub(crate) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infallible {
+pub(crate) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> ! {
     let Some(id) = id else { std::future::pending().await };
     let (mut said, mut pause) = (String::new(), EXPLAIN_FIRST);
     loop {
@@ -159,7 +158,7 @@ pub(crate) async fn say_why_it_waits(client: &Client, id: Option<&str>) -> Infal
 }
 
 /// Prints once that the first unfinished job of a batch lacks money. Other waits are usual in a batch. Never returns.
-async fn say_if_money_lacks(client: &Client, ids: &[String], ended: &AtomicUsize, bar: &ProgressBar) -> Infallible {
+async fn say_if_money_lacks(client: &Client, ids: &[String], ended: &AtomicUsize, bar: &ProgressBar) -> ! {
     let mut pause = EXPLAIN_FIRST;
     loop {
         tokio::time::sleep(pause).await;

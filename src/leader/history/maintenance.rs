@@ -1,7 +1,6 @@
 //! Keeps the database in order, over a connection of its own: partitions for the next days, counts, removal of old
 //! days, and rights of readers. A failure here never stops the writing of rows.
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -25,7 +24,7 @@ const DAYS_AHEAD: u64 = 2;
 /// Time limit for a statement. Removing a day waits for everybody who reads it.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(600);
 
-pub(super) async fn run(term: &TermContext, database: &Handle) -> Infallible {
+pub(super) async fn run(term: &TermContext, database: &Handle) -> ! {
     loop {
         let Err(error) = maintain(term, database).await;
         report(database, Some(error));
@@ -40,7 +39,7 @@ fn report(database: &Handle, error: Option<Error>) {
     database.report(|view| view.duty.maintenance = error);
 }
 
-async fn maintain(term: &TermContext, database: &Handle) -> Result<Infallible, Error> {
+async fn maintain(term: &TermContext, database: &Handle) -> Result<!, Error> {
     let (connection, options) = (database.connect(STATEMENT_LIMIT).await?, database.options());
     let (mut looked_at, mut is_granted): (Option<Instant>, _) = (None, false);
     loop {

@@ -3,7 +3,6 @@
 mod epochs;
 mod new_partitions;
 
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -123,7 +122,7 @@ impl<'a> Session<'a> {
     }
 
     /// Reads and commits until an error requires a restart.
-    pub async fn run(&mut self) -> Result<Infallible, IntakeError> {
+    pub async fn run(&mut self) -> Result<!, IntakeError> {
         loop {
             self.check_state().await?;
             self.update_assignment().await?;

@@ -3,7 +3,6 @@
 //!
 //! Invariant: that time is in no duration that the worker reports, so no client pays for it.
 
-use std::convert::Infallible;
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
@@ -19,7 +18,7 @@ pub struct OutageTime {
 
 impl OutageTime {
     /// Counts until it is dropped.
-    pub async fn count(&self, is_cut_off: impl Fn() -> bool) -> Infallible {
+    pub async fn count(&self, is_cut_off: impl Fn() -> bool) -> ! {
         loop {
             tokio::time::sleep(STEP).await;
             if is_cut_off() {

@@ -170,7 +170,7 @@ impl<'a> Saver<'a> {
         job: &mut impl Pausable,
         every: Duration,
         mut run: Pin<&mut impl Future<Output = T>>,
-    ) -> Result<std::convert::Infallible, T> {
+    ) -> Result<!, T> {
         let began = clock::instant();
         // Early looks show which files stay open, and which of those only grow. Later, each save is such a look.
         let mut looks = [every / 10, every / 2].map(|after| began + after).into_iter().peekable();
@@ -254,7 +254,7 @@ impl<'a> Saver<'a> {
     /// be packed.
     pub async fn save_before_signal(&mut self, job: &mut impl Pausable) -> bool {
         let Some(every) = self.work.extras.save_every else { return true };
-        let never = pin!(std::future::pending::<std::convert::Infallible>());
+        let never = pin!(std::future::pending::<!>());
         let Ok(listing) = self.pause_when_quiet(job, (every / 10).min(LAST_WAIT_MAX), never).await;
         let saved = async { self.save(listing?, Occasion::Usual).await }.await;
         let is_packed = saved.is_ok();

@@ -1,7 +1,5 @@
 //! The way to the client of one request: first a response's head, then its stream.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use ciro_domain::JobId;
 use tokio::sync::{mpsc, oneshot};
@@ -20,7 +18,7 @@ pub(super) struct Out {
 
 enum Stage {
     Head(oneshot::Sender<Response>),
-    Body(mpsc::Sender<Result<Bytes, Infallible>>),
+    Body(mpsc::Sender<Result<Bytes, !>>),
     Ended,
 }
 
