@@ -11,8 +11,8 @@ set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
 GLIBC=2.31
-ZIG=(ziglang==0.17.1 cargo-zigbuild==0.24.1)
-FLIT=flit_core==3.12.0
+ZIG=(ziglang==0.17.1 cargo-zigbuild==0.25.1)
+FLIT=flit_core==4.2.0
 PROGRAMS=(ciro-coordinator ciro-worker)
 
 git_here() { [ -e "$ROOT/.git" ] && git -C "$ROOT" "$@" 2>/dev/null; }

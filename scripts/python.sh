@@ -13,8 +13,8 @@ set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
 SDK=$ROOT/sdk/python
-PACKAGES=(pandas==2.3.3 uv==0.9.5 cloudpickle==3.1.1 openai==2.6.1 numpy==2.2.6 aiohttp==3.13.2 cryptography==46.0.3 tqdm==4.67.1
-  typing_extensions==4.15.0 loky==3.5.6 pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 ruff==0.14.0 types-tqdm==4.67.0.20250809)
+PACKAGES=(pandas==3.1.2 uv==0.14.1 cloudpickle==3.1.3 openai==3.80.0 numpy==2.6.0 aiohttp==3.14.5 cryptography==51.0.1 tqdm==4.70.2
+  typing_extensions==4.16.0 loky==3.7.0 pytest==9.2.0 pytest-xdist==3.9.0 mypy==2.5.0 ruff==0.17.9 types-tqdm==4.70.0.20270102)
 
 use_tools() {
   local tools

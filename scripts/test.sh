@@ -60,8 +60,8 @@ ALL=no
 TOOLS=$(cache_dir)/tools
 DENY_VERSION=0.20.2
 SCHEMATHESIS_VERSION=4.32.5
-RUFF_VERSION=0.14.0
-MYPY_VERSION=1.18.2
+RUFF_VERSION=0.17.9
+MYPY_VERSION=2.5.0
 FUZZ_SECS=100
 OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the release with feature level 1
 LEVEL2=3571be68a3af25bfc11caae9ca3c6621cdaff7b9 # the release with feature level 2
@@ -243,7 +243,7 @@ step_upgrade() {
 }
 
 # older_package COMMIT: prints the directory of a Python that has the package of that release.
-older_package() { python_tools "sdk-${1::12}" aiohttp==3.13.2 "git+file://$ROOT@$1#subdirectory=sdk/python"; }
+older_package() { python_tools "sdk-${1::12}" aiohttp==3.14.5 "git+file://$ROOT@$1#subdirectory=sdk/python"; }
 
 # older_build COMMIT: sets BUILD to the directory of its programs, built once a machine. With today's profile and flags for C,
 # cargo takes the libraries that did not change from those of our own build, and leaves them as they are.

@@ -57,7 +57,7 @@ step_engines() {
 # Runs and shells in a container of Debian on both engines, with the real JupyterLab and TensorBoard in Chromium.
 step_notebooks() {
   local tools
-  need_podman && need_tools chromium && debug_programs && tools=$(python_tools browser playwright==1.55.0) || return
+  need_podman && need_tools chromium && debug_programs && tools=$(python_tools browser playwright==1.66.1) || return
   tar -C "$(debian_tree python3)" -c . | command podman import --quiet - localhost/python:3 >/dev/null || return
   export CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 CIRO_TEST_BROWSER_PYTHON=$tools/python
   scripts/python.sh test -k 'container or notebooks' tests/test_{run,ssh,ssh_notebooks}.py &&

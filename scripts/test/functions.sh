@@ -27,7 +27,7 @@ step_windows() {
 install_windows_python() {
   local version tools
   need_tools ld:binutils
-  version=$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])') && tools=$(python_tools uv uv==0.9.5) && rm -rf "$1" &&
+  version=$(python3 -c 'import sys; print("%d.%d" % sys.version_info[:2])') && tools=$(python_tools uv uv==0.14.1) && rm -rf "$1" &&
     micromamba create --quiet --yes --prefix "$1/python" --override-channels --channel conda-forge --platform win-64 "python=$version" &&
     "$tools/uv" pip install --quiet --target "$1/python/Lib/site-packages" --python-platform windows --python-version "$version" \
       --only-binary :all: --requirements sdk/python/pyproject.toml && "$2" wineboot -i && "$2" winecfg -v win10 || return

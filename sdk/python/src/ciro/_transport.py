@@ -172,7 +172,7 @@ class Transport:
             response.close()
 
     @contextlib.asynccontextmanager
-    async def web_socket(self, path: str) -> AsyncIterator[aiohttp.ClientWebSocketResponse]:
+    async def web_socket(self, path: str) -> AsyncIterator["aiohttp.ClientWebSocketResponse[bool]"]:
         """Turns to the next node as `call` does, but only until the socket is open."""
         await self._log_in()
         retries = Retries(min(self.patience, _SOCKET_PATIENCE_SECS), len(self._nodes))
@@ -193,7 +193,9 @@ class Transport:
                     yield socket
                 return
 
-    async def _upgrade(self, session: aiohttp.ClientSession, node: Node, path: str) -> aiohttp.ClientWebSocketResponse:
+    async def _upgrade(
+        self, session: aiohttp.ClientSession, node: Node, path: str
+    ) -> "aiohttp.ClientWebSocketResponse[bool]":
         headers = {"User-Agent": "ciro-python", "X-Ciro-Session": self._session}
         headers["Authorization"] = f"Bearer {node.token}" if node.token else ""
         try:

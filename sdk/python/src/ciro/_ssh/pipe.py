@@ -16,7 +16,7 @@ from .._transport import BROKEN
 _PART_BYTES = 256 << 10
 
 
-async def join(socket: aiohttp.ClientWebSocketResponse) -> None:
+async def join(socket: "aiohttp.ClientWebSocketResponse[bool]") -> None:
     """Returns when either side has ended the connection in order."""
     # No event loop can wait for standard input on Windows.
     threading.Thread(target=_send_input, args=[socket, asyncio.get_running_loop()], daemon=True).start()
@@ -33,7 +33,7 @@ async def join(socket: aiohttp.ClientWebSocketResponse) -> None:
         raise CiroError("pipe_closed", f"the node has ended the connection: {message.extra}")
 
 
-def _send_input(socket: aiohttp.ClientWebSocketResponse, loop: asyncio.AbstractEventLoop) -> None:
+def _send_input(socket: "aiohttp.ClientWebSocketResponse[bool]", loop: asyncio.AbstractEventLoop) -> None:
     """The empty last part tells the end. A failure shows on the receiving side."""
     part = None
     with contextlib.suppress(OSError, RuntimeError, *BROKEN):

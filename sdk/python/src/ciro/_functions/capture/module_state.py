@@ -73,7 +73,8 @@ def _literals(source: bytes) -> dict[tuple[str, ...], object]:
                 case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
                     with contextlib.suppress(ValueError, TypeError):
                         if written.count(name) == 1 and not name.startswith("__"):
-                            found[(*prefix, name)] = ast.literal_eval(value)
+                            path = (*prefix, name)
+                            found[path] = ast.literal_eval(value)
     return found
 
 

@@ -98,7 +98,7 @@ class Decoder:
             case ["array", int(size)]:
                 from numpy.lib.format import read_array
 
-                return read_array(io.BytesIO(self._take(size)), allow_pickle=False)  # type: ignore[no-untyped-call]
+                return read_array(io.BytesIO(self._take(size)), allow_pickle=False)
             case ["scalar", array]:
                 return _plain(array)[0]
             case ["file", int(size), str(name)]:
