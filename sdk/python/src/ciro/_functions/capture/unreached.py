@@ -2,7 +2,7 @@
 
 import sys
 import types
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 
 from .pickler import names_in
 
@@ -13,8 +13,8 @@ def warnings_for(functions: list[types.FunctionType], classes: Collection[type])
     if "argv" in names and sys.argv[1:]:
         yield "the function reads sys.argv, which has no arguments on a worker: pass them to the call"
     if "__subclasses__" in names:
-        subclasses: list[type] = [it for kind in classes for it in type.__subclasses__(kind)]
-        for left in (it for it in subclasses if it not in classes):
+        subclasses_of: Callable[[type], list[type]] = type.__subclasses__
+        for left in (it for kind in classes for it in subclasses_of(kind) if it not in classes):
             yield f"the function lists subclasses, and {left.__name__} does not go with it: name that class in it"
     for function in functions:
         own = set(names_in(function.__code__))
