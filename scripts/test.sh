@@ -90,7 +90,8 @@ step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries && gaps_in_the_table_are_found || return
   only_last_steps_are_skipped_when_late && functions_have_names_of_their_own || return
-  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache tests/cluster tests/wan tests/bench tests/model_image tests/pilot examples || return
+  tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache --select E4,E7,E9,F \
+    tests/cluster tests/wan tests/bench tests/model_image tests/pilot examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
