@@ -138,19 +138,21 @@ unpacked() {
 
 # python_tools NAME PACKAGE==VERSION...: prints the directory with the programs of these packages from PyPI, which it
 # installs into the cache, unless it has exactly these. The directory is called after NAME and the first version.
+# Another version of Python installs them anew.
 python_tools() {
-  local home
+  local home wanted
   home=$(cache_dir)/$1-${2##*==}
   shift
   mkdir -p "$(cache_dir)" || return
   (
     flock 8
-    [ "$(cat "$home/installed" 2>/dev/null)" != "$*" ] || exit 0
     need_tools python3
+    wanted="$(python3 --version) $*"
+    [ "$(cat "$home/installed" 2>/dev/null)" != "$wanted" ] || exit 0
     step "installing $* into $home"
     rm -rf "$home"
     python3 -m venv "$home" >/dev/null 2>&1 || { apt_install python3-venv && rm -rf "$home" && python3 -m venv "$home"; } &&
-      "$home/bin/pip" install --quiet --disable-pip-version-check "$@" && say "$*" >"$home/installed"
+      "$home/bin/pip" install --quiet --disable-pip-version-check "$@" && say "$wanted" >"$home/installed"
   ) 8>"$home.lock" >&2 || { warn "could not install $*"; return 1; }
   printf '%s' "$home/bin"
 }
