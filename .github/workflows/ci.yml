@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some tests run podman, or mount a small file system to fill it.
       options: --init --privileged
     steps:

@@ -8,7 +8,7 @@ PEER_DIR=$ROOT/run/bench-peers
 PEER_PIDS=() PORTS=()
 
 build_peers() {
-  command -v go >/dev/null || die 'etcd and NATS are built from their Go modules: install Go 1.26 or newer'
+  command -v go >/dev/null || die 'etcd and NATS are built from their Go modules: install Go 1.27 or newer'
   mkdir -p "$PEERS" && go -C "$ROOT/tests/bench/peers" build -o "$PEERS/load" . || return
   [ -x "$PEERS/nats-server" ] || GOBIN=$PEERS go install "github.com/nats-io/nats-server/v2@$NATS_VERSION" || return
   # `go install` refuses etcd's module, because it has `replace` lines.
