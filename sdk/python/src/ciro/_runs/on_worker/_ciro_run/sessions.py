@@ -15,15 +15,28 @@ from . import programs
 from .plan import INTERRUPTED
 
 _POLL_SECS = 0.2
+_MFD_CLOEXEC = 1
 
 
 def describe(scratch: str, directory: str, variables: dict[str, str]) -> None:
     """The variables have the secrets, so the file is only in memory."""
     fields = [directory, *(f"{name}={value}" for name, value in variables.items())]
-    descriptor = os.memfd_create("session")
+    descriptor = _file_in_memory()
     with open(descriptor, "wb", closefd=False) as file:
         file.writelines(os.fsencode(field) + b"\0" for field in fields)
     os.symlink(f"/proc/{os.getpid()}/fd/{descriptor}", os.path.join(scratch, ".ciro-session"))
+
+
+def _file_in_memory() -> int:
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("session")
+    # A Python that was built for an old glibc, as conda's is, lacks that function.
+    import ctypes
+
+    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(b"session", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return descriptor
 
 
 class Host:
