@@ -5,9 +5,11 @@ edited before that first reading, the imported text is lost, and only a warning 
 """
 
 import contextlib
+import dis
 import functools
 import importlib.machinery
 import importlib.util
+import itertools
 import marshal
 import os
 import sys
@@ -75,7 +77,7 @@ def _functions_in(namespace: dict[str, object], depth: int = 0) -> Iterator[type
 
 def _had_other_bytecode(module: types.ModuleType, content: bytes) -> bool:
     """The import has left its bytecode, unless it could not write. That also shows changes outside functions."""
-    path = vars(module).get("__cached__")
+    path = getattr(vars(module).get("__spec__"), "cached", None)
     if not path or sys.dont_write_bytecode or not os.access(os.path.dirname(path), os.W_OK):
         return False
     with contextlib.suppress(OSError, ValueError, EOFError):
@@ -102,6 +104,10 @@ def _codes_in(code: types.CodeType) -> Iterator[types.CodeType]:
 
 def _outline(value: object) -> object:
     """Equal for code that differs only in its place and its comments."""
+    if isinstance(value, types.CodeType) and "__firstlineno__" in value.co_names:
+        # From Python 3.13 on, the body of a class stores the number of its line.
+        steps = itertools.pairwise(dis.get_instructions(value))
+        return tuple((it.opname, _outline(it.argval)) for it, then in steps if then.argval != "__firstlineno__")
     if isinstance(value, types.CodeType):
         return value.co_code, value.co_names, tuple(map(_outline, value.co_consts))
     return value if isinstance(value, frozenset) else repr(value)

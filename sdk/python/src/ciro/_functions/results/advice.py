@@ -21,6 +21,9 @@ _BY_CODE = {
 }
 # These also count in the exceptions that have caused the last one.
 _BY_TRACEBACK = {
+    r"bdb\.BdbQuit|pdb\.py.* in do_EOF": (
+        "A worker has no terminal for breakpoint(). Call the function directly to debug it here."
+    ),
     r"LocalEntryNotFoundError|couldn't connect to 'https://huggingface": f"A container has no network. {MODELS}",
     r"name resolution|Name or service not known|Network is unreachable": (
         "A container has no network. Pass the data in shared=, as a Path or a ciro.Url."
@@ -32,7 +35,6 @@ _BY_SUMMARY = {
     r"Failed to find C compiler|InvalidCxxCompiler": 'The default image has no compiler: pass image="python:3.X".',
     r"cannot open shared object file": "The image lacks a system library: pass an image= that has it.",
     r"'function' object has no attribute '(remote|submit|map)'": "Jobs cannot start jobs: call the function directly.",
-    r"^bdb.BdbQuit": "A worker has no terminal for breakpoint(). Call the function directly to debug it here.",
     r"^FileNotFoundError|^OSError: Cannot save file into a non-existent directory": _FILES,
 }
 
