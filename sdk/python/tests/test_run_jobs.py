@@ -126,8 +126,9 @@ def test_the_worker_keeps_a_last_save_that_the_store_refuses(tmp_path, end, node
             assert failure["kept"] == {"sha256": "0x" + hashlib.sha256(archive).hexdigest(), "size": len(archive)}
             assert tarfile.open(fileobj=io.BytesIO(archive)).getmember("model").size == 33 * MIB
             assert get(devnet, f"/jobs/{job.id}/kept", last, Range="bytes=9000-9999", **own) == archive[9000:10000]
-            with pytest.raises(urllib.error.HTTPError, match="404"):
+            with pytest.raises(urllib.error.HTTPError, match="404") as refused:
                 get(devnet, f"/jobs/{job.id}/kept")
+            refused.value.close()
             worker.until_it_keeps_no_checkpoint()
 
 
