@@ -13,9 +13,9 @@ def load() -> tuple[Any, Any]:
     """Runs once for each job, whatever number of calls that has."""
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = 1
-    tokenizer = Tokenizer.from_file("model/tokenizer.json")
-    tokenizer.no_padding()
-    return tokenizer, onnxruntime.InferenceSession("model/onnx/model.onnx", options)
+    settings = Tokenizer.from_file("model/tokenizer.json")
+    settings.padding = None
+    return settings.compile(), onnxruntime.InferenceSession("model/onnx/model.onnx", options)
 
 
 def vector(text: str) -> Any:
