@@ -49,8 +49,7 @@ step_engines() {
   own_tests || return
   grep -E '^(containers|engines) ' "$TESTS" | grep -vE 'images::docker|only_its_own_cards|engine_ignores_limits' |
     CIRO_TEST_ENGINE=docker run_tests || return
-  # Debian's Python stands in for the official image. It must have the client's minor version.
-  command podman import --quiet "$CIRO_TEST_MODEL_TREE" localhost/python:3 >/dev/null && debug_programs || return
+  import_python_image && debug_programs || return
   CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 scripts/python.sh test -k container tests/test_{functions,projects,results,warm}.py
 }
 
@@ -58,10 +57,18 @@ step_engines() {
 step_notebooks() {
   local tools
   need_podman && need_tools chromium && debug_programs && tools=$(python_tools browser playwright==1.66.1) || return
-  tar -C "$(debian_tree python3)" -c . | command podman import --quiet - localhost/python:3 >/dev/null || return
+  import_python_image || return
   export CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 CIRO_TEST_BROWSER_PYTHON=$tools/python
   scripts/python.sh test -k 'container or notebooks' tests/test_{run,ssh,ssh_notebooks}.py &&
     on_docker scripts/python.sh test -k container tests/test_{run,ssh}.py
+}
+
+# Debian stands in for the official image. It must have the client's minor version, so it gets this machine's Python too.
+import_python_image() {
+  local tree=$STORE/python prefix
+  prefix=$(python3 -c 'import os, sys; print(os.path.realpath(sys.base_prefix))') && cp -a "$(debian_tree python3)" "$tree" || return
+  [ "$prefix" = /usr ] || { mkdir -p "$tree$prefix" && cp -a "$prefix/." "$tree$prefix" && ln -s "$prefix"/bin/python3* "$tree/usr/local/bin"; } || return
+  tar -C "$tree" -c . | command podman import --quiet - localhost/python:3 >/dev/null
 }
 
 # on_docker COMMAND...: the workers that it starts use Docker's daemon, which gets the images of podman.
@@ -81,7 +88,7 @@ on_docker() (
 # Prints the path of an archive of Debian with Python, and with a model in root's cache, as a build leaves it.
 model_tree() {
   local archive tree tools
-  local -a packages=(onnxruntime==1.22.0 huggingface_hub==0.35.3 tokenizers==0.22.1 numpy==2.2.6)
+  local -a packages=(onnxruntime==1.32.0 huggingface_hub==2.10.0 tokenizers==1.0.1 numpy==2.4.6)
   archive=$(cache_dir)/model-tree-$(cksum <tests/model_image/embed.py | cut -d ' ' -f 1).tar tree=$STORE/model
   [ -e "$archive" ] || {
     cp -a "$(debian_tree)" "$tree" && cp /etc/resolv.conf /etc/hosts "$tree/etc" && mkdir "$tree/app" "$tree/data" &&

@@ -20,8 +20,9 @@ def embed(text):
 
 # PyTorch does this for the name of its cache.
 getpass.getuser()
-tokenizer = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
-tokenizer.no_padding()
+settings = Tokenizer.from_file(hf_hub_download(MODEL, "tokenizer.json"))
+settings.padding = None
+tokenizer = settings.compile()
 model = onnxruntime.InferenceSession(hf_hub_download(MODEL, "onnx/model.onnx"))
 score, text = max((embed(text) @ embed(sys.argv[1]), text) for text in Path("/data/texts").read_text().splitlines())
 print(f"{score:.4f} {text}")
