@@ -25,6 +25,12 @@ jobs:
       - uses: actions/checkout@v4
       - name: Let git read the checkout, which belongs to another user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - name: Restore the Starknet node
         id: starknet
         uses: actions/cache/restore@v4
