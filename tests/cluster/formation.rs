@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::harness::cluster::Cluster;
+use crate::harness::cluster::{Cluster, Node};
 use crate::harness::programs::{clean, coordinator};
 use crate::{files, secs, until};
 
@@ -74,19 +74,23 @@ async fn nodes_with_one_secret_wait_for_each_other_and_later_ones_join() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_worker_that_waited_for_the_founding_is_registered_with_all_it_accepts() {
+async fn a_worker_that_came_before_the_last_founder_is_soon_registered_with_all_it_accepts() {
     let mut cluster = Cluster::not_started(3).await;
-    cluster.members = format!("localhost:{}", cluster.nodes[0].p2p);
+    cluster.members = cluster.nodes.iter().map(Node::address).collect::<Vec<_>>().join(",");
     cluster.add_worker_with(files::TYPES);
-    (0..3).for_each(|node| launch(&mut cluster, node, SECRET));
-    until_voters(&mut cluster, 3).await;
+    (0..2).for_each(|node| cluster.launch(node));
     cluster.workers_online(1).await;
+    cluster.launch(2);
+    until_voters(&mut cluster, 3).await;
 
     // The job waits, so the explanation lists all that the worker lacks.
     let job = json!({"type": "tree", "payload": "", "env": {"WHO": "me"}, "requirements": {"min_cpu_cores": 999}});
     let id = cluster.client.accepted(0, "waiting", &job).await.body["id"].as_str().unwrap().to_owned();
-    let explained = cluster.client.get(0, &format!("/jobs/{id}/explain")).await.unwrap().body;
-    assert_eq!(explained["workers"][0]["misfits"].as_array().map(Vec::len), Some(1), "{explained}");
+    until(secs(45), "the worker lacks only the CPU cores", async || {
+        let explained = cluster.client.get(0, &format!("/jobs/{id}/explain")).await?.body;
+        (explained["workers"][0]["misfits"].as_array()?.len() == 1).then_some(())
+    })
+    .await;
     cluster.cli(0, &["job", "cancel", &id]);
     cluster.finish().await;
 }
