@@ -11,7 +11,7 @@ OWNER_PERCENT=90
 step_host() {
   [ "$(id -u)" = 0 ] || skip 'the disk of a guest needs root: THE WORKER WAS NOT RUN ON CGROUPS V2' || return
   need_tools debootstrap qemu-system-x86_64:qemu-system-x86 mke2fs:e2fsprogs depmod:kmod socat ssh:openssh-client jq &&
-    debug_network host && open_guest || return
+    given_or_debug_programs && open_guest || return
   packaged_service podman && slow_stop && purge && packaged_service docker && purge &&
     user_service podman && user_service docker && return
   as root 'journalctl --no-pager _COMM=ciro-worker + _COMM=systemd | grep -iE "ciro|libpod|docker" | tail -n 80'
@@ -26,7 +26,8 @@ on_node() { "$(bin ciro-coordinator)" "$@"; }
 as_manager() { as "$SERVICE_ACCOUNT" "cd /; $1"; }
 
 open_guest() {
-  SITE=$(mktemp -d) && free_port GUEST_SSH_PORT || return
+  export CIRO_DEVNET_DIR=$ROOT/run/host
+  SITE=$(mktemp -d) && free_port GUEST_SSH_PORT && scripts/devnet.sh down || return
   GUEST_DIR=${GUEST_DIR:-$(cache_dir)/guest-$(cksum <scripts/guest.sh | cut -d ' ' -f 1)}
   export GUEST_DIR GUEST_SSH_PORT
   [ -e "$GUEST_DIR/disk.img" ] || { step 'making the disk' && rm -rf --one-file-system "$GUEST_DIR" && guest make; } || return
