@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # For bench.sh: the parts `peers`, `slots` and `scale`. All workers have their default settings.
 
-ETCD_VERSION=v3.7.4 NATS_VERSION=v2.15.3 HYPERQUEUE_VERSION=0.27.0
+ETCD_VERSION=v3.7.5 NATS_VERSION=v2.15.4 HYPERQUEUE_VERSION=0.27.0
 PEER_ROUNDS=3 PEER_SECS=8 PEER_JOBS=30000 COMMAND_JOBS=3000
 PEERS=$(cache_dir)/peers-etcd-$ETCD_VERSION-nats-$NATS_VERSION
 PEER_DIR=$ROOT/run/bench-peers

@@ -116,12 +116,12 @@ step_examples() {
 
 # Programs that were not written for us, and a checkpoint of 3 GiB.
 step_checkpoints() {
-  local -a packages=(python=3.12 pytorch-cpu=2 transformers=4 accelerate optuna h5py pyarrow)
+  local -a packages=(python=3.14 pytorch-cpu=2 transformers=5 accelerate optuna h5py pyarrow)
   local prefix
   command -v micromamba >/dev/null || skip 'micromamba is missing: REAL TRAININGS WERE NOT RESUMED' || return
   prefix=$(cache_dir)/trainer-$(cksum <<<"${packages[*]}" | cut -d ' ' -f 1)
   [ -e "$prefix/complete" ] || {
-    micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "${packages[@]}" && touch "$prefix/complete"
+    micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "${packages[@]}" && touch "$prefix/complete"
   } || return
   debug_programs && CIRO_TEST_TRAINER_PYTHON=$prefix/bin/python scripts/python.sh test -k heavy
 }

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # For test.sh: the steps in which other people's code uses the Python package: libraries for pools, and Python for Windows.
 
-POOL_PACKAGES=(joblib==1.5.2 scikit-learn==1.7.2 "dask[dataframe]==2025.10.0" pytest==8.4.2 onnxruntime==1.32.0 tokenizers==1.0.1 huggingface_hub==2.9.0)
+POOL_PACKAGES=(joblib==1.6.0 scikit-learn==1.9.1 "dask[dataframe]==2027.1.0" pytest==9.2.0 onnxruntime==1.32.0 tokenizers==1.0.1 huggingface_hub==2.10.0)
 
 # CPython's tests are those of Debian's Python, so that is the client.
 step_pools() {

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # For test.sh: the step with the real GNU parallel, make and Snakemake on ciro-sh, and with the Makefiles of two projects.
 
-SNAKEMAKE_VERSION=9.13.4
+SNAKEMAKE_VERSION=9.27.2
 # The authors' archives in the source packages of Debian 12, as sha256sum lists them.
 SHELL_SOURCES='164c7849653b80ae67bec4b7473b884bf5cc8d2dca05653475ec2ed27b9ebf61  lua5.4_5.4.4.orig.tar.gz
 3bb6b7d6f30c591dd65aaaff1c8b7a5b94d81687998ca9400082c739a690436c  xxhash_0.8.1.orig.tar.gz'
