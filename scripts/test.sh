@@ -259,7 +259,7 @@ older_build() {
   git archive "$commit" | tar -x -C "$source" && cp -r .cargo "$source" &&
     git show "$commit:Cargo.toml" | awk '/^\[/ { here = /^\[profile\.dev/ } !here' >"$source/Cargo.toml" &&
     awk '/^\[/ { here = /^\[profile\.dev/ } here' Cargo.toml >"$source/profile.toml" &&
-    (cd "$source" && CARGO_BUILD_BUILD_DIR=$libraries CARGO_TARGET_DIR=$source/target \
+    (cd "$source" && RUSTC_WORKSPACE_WRAPPER='' CARGO_BUILD_BUILD_DIR=$libraries CARGO_TARGET_DIR=$source/target \
       cargo build --locked --bins --test tidy --features kafka-tls --config profile.toml --config profile.dev.debug=false) &&
     mkdir -p "$BUILD.new" && cp "$source"/target/debug/ciro-{coordinator,worker} "$BUILD.new" && mv "$BUILD.new" "$BUILD" || status=1
   rm -rf "$source"
