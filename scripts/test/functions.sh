@@ -1,15 +1,16 @@
 # shellcheck shell=bash
 # For test.sh: the steps in which other people's code uses the Python package: libraries for pools, and Python for Windows.
 
-POOL_PACKAGES=(joblib==1.6.0 scikit-learn==1.9.1 "dask[dataframe]==2027.1.0" pytest==9.2.0 onnxruntime==1.32.0 tokenizers==1.0.1 huggingface_hub==2.10.0)
+POOL_PACKAGES=(joblib==1.6.0 scikit-learn==1.10.0 "dask[dataframe]==2027.1.0" pytest==9.2.0 onnxruntime==1.32.0 tokenizers==1.0.1 huggingface_hub==2.10.0)
 
-# CPython's tests are those of Debian's Python, so that is the client.
 step_pools() {
-  local tools
+  local tools debian
   { [ -e /usr/lib/python3.11/test/test_concurrent_futures.py ] && /usr/bin/python3 -c 'import ensurepip'; } 2>/dev/null ||
     apt_install libpython3.11-testsuite python3-venv || skip "Debian 12's Python is missing: THE EXECUTOR WAS NOT CHECKED BY OTHERS" || return
-  tools=$(PATH=/usr/bin:$PATH python_tools pools "${POOL_PACKAGES[@]}" "$ROOT/sdk/python") && given_or_debug_programs || return
-  CIRO_TEST_POOL_PYTHON=$tools/python scripts/python.sh test -k 'test_a_library or test_the_recipe or test_the_suites or 1000-50'
+  debian=$(PATH=/usr/bin:$PATH python_tools debian cloudpickle==3.1.3 "$ROOT/sdk/python") &&
+    tools=$(python_tools pools "${POOL_PACKAGES[@]}" "$ROOT/sdk/python") && given_or_debug_programs || return
+  export CIRO_TEST_POOL_PYTHON=$tools/python CIRO_TEST_DEBIAN_PYTHON=$debian/python
+  scripts/python.sh test -k 'test_a_library or test_the_recipe or test_the_suite_of or 1000-50'
 }
 
 step_windows() {

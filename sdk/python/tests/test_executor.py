@@ -13,7 +13,7 @@ from pathlib import Path
 
 import numpy
 import pytest
-from conftest import until
+from conftest import running, until
 from proxy import Proxy
 
 from ciro import Client
@@ -129,8 +129,8 @@ process.start(), process.join(), pool.abort()
     assert python("-W", "ignore", "-c", script) == "forked\n"
 
 
-def run_other(devnet, *arguments):
-    return subprocess.Popen([OTHERS, *arguments], env={**os.environ, "CIRO_NODE": ",".join(devnet.urls())})
+def run_other(devnet, *arguments, python=OTHERS):
+    return subprocess.Popen([python, *arguments], env={**os.environ, "CIRO_NODE": ",".join(devnet.urls())})
 
 
 @others
@@ -142,6 +142,13 @@ def test_a_library_gets_its_local_result_although_a_worker_is_killed(devnet, cli
 
 
 @others
-@pytest.mark.parametrize("suite", ["tests_of_cpython", "tests_of_joblib"])
-def test_the_suites_of_others_pass(devnet, suite):
-    assert run_other(devnet, PROGRAMS / "pools.py", suite).wait() == 0
+def test_the_suite_of_joblib_passes(devnet):
+    assert run_other(devnet, PROGRAMS / "pools.py", "tests_of_joblib").wait() == 0
+
+
+@others
+def test_the_suite_of_cpython_passes(tmp_path):
+    """Only Debian's Python comes with its tests, so it is the client and runs the functions."""
+    python = os.environ["CIRO_TEST_DEBIAN_PYTHON"]
+    with running(tmp_path / "devnet", 3, PATH=f"/usr/bin:{os.environ['PATH']}") as devnet:
+        assert run_other(devnet, PROGRAMS / "pools.py", "tests_of_cpython", python=python).wait() == 0
