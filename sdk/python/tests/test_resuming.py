@@ -54,8 +54,8 @@ def until_saved(job, attempt, after=None):
     def is_new():
         info = job.info()
         assert info["state"] not in ("failed", "completed"), info
-        saved = info.get("saved", {"attempt": 0})
-        return saved["attempt"] >= attempt and saved != after and saved
+        saved = info.get("saved")
+        return saved and saved["attempt"] >= attempt and saved != after and saved
 
     return until(is_new)
 
