@@ -157,6 +157,7 @@ def _add_bytecode(path: Path, name: str) -> None:
     )
     with contextlib.suppress(SyntaxError, ValueError, RecursionError):
         # Later versions of marshal depend on reference counts, and so give other bytes in another process.
+        # From Python 3.14 on, this version cannot store a constant slice. A module with one is sent without bytecode.
         code = marshal.dumps(compile(source, name, "exec", dont_inherit=True, optimize=0), 2)
         compiled.parent.mkdir(exist_ok=True)
         compiled.write_bytes(importlib.util.MAGIC_NUMBER + b"\1\0\0\0" + importlib.util.source_hash(source) + code)
