@@ -146,10 +146,11 @@ def test_a_library_joblib_goes_to_the_workers_with_n_jobs_and_else_says_that_it_
     text = f"""
 from joblib import Parallel, delayed
 def is_on_worker(): return "CIRO_JOB_ID" in os.environ
-for n_jobs in [None, None, -1]:
-    with client.executor() as pool, pool.joblib(n_jobs):
-        print(*Parallel({named})([delayed(is_on_worker)()]))
-print(*Parallel({named})([delayed(is_on_worker)()]))"""
+if __name__ == "__main__":
+    for n_jobs in [None, None, -1]:
+        with client.executor() as pool, pool.joblib(n_jobs):
+            print(*Parallel({named})([delayed(is_on_worker)()]))
+    print(*Parallel({named})([delayed(is_on_worker)()]))"""
     out, said = program(text, python=OTHERS)
     assert (out.split(), said.count("pool.joblib(n_jobs=-1)")) == (["False", "False", "True", "False"], 1)
 

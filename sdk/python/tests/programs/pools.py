@@ -139,4 +139,5 @@ def tests_of_joblib():
         sys.exit(pytest.main([path, "-k", "ciro", "-rs", "-q", "-p", "no:cacheprovider", "--tb=short"], [Skips()]))
 
 
-globals()[sys.argv[1]]()
+if __name__ == "__main__":
+    globals()[sys.argv[1]]()
