@@ -3,7 +3,7 @@
 
 OLLAMA_VERSION=0.24.0
 # Some releases of LiteLLM were malicious, so keep this pin, and install only wheels.
-LITELLM_VERSION=1.117.1
+LITELLM_VERSION=1.116.0
 
 step_model_servers() {
   local prefix tools
