@@ -89,7 +89,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def stream(self, words, job):
         self.begin(200)
-        for word in words:
+        for number, word in enumerate(words, 1):
             if word == "!wait":
                 self.wait(job)
             elif word == "!break" and self.server.asked[job] == 1:
@@ -98,7 +98,8 @@ class Handler(BaseHTTPRequestHandler):
                 self.chunk(FAULTS["error"])
                 return self.chunk("")
             elif word != "!break":
-                self.chunk(f"data: {json.dumps({'choices': [{'index': 0, 'delta': {'content': word}}]})}\n\n")
+                end = {"finish_reason": "stop"} if number == len(words) else {}
+                self.chunk(f"data: {json.dumps({'choices': [{'index': 0, 'delta': {'content': word}, **end}]})}\n\n")
         self.chunk(f"data: {json.dumps({'choices': [], 'usage': self.server.usage})}\n\ndata: [DONE]\n\n")
         return self.chunk("")
 

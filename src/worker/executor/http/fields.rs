@@ -35,14 +35,16 @@ const TABLE: [Row; 11] = [
         names: "*fallback* model_* models *_model *_model_name *router* route routing_strategy provider* *_provider \
                 deployment* user_config api_* *_url *_host *endpoint* *region* data_residency tags tag_regex \
                 enable_tag_filtering attempted_targets fastest_response order weight use_chat_completions_api \
-                use_client use_in_pass_through use_ssl use_xai_oauth ssl_verify rust *_transfer_params bootstrap_*",
+                use_client use_in_pass_through use_ssl use_xai_oauth ssl_verify rust *_transfer_params bootstrap_* \
+                kubernetes_* responses_api_version",
     },
     Row {
         reason: "chooses a key, an account or a file of the owner",
         action: Action::Remove,
         is_about_bills: false,
         names: "*_api_key* *secret* *credential* *_auth_* *_file *_path *_id id *header* organization project client \
-                anthropic* aws_* azure* bedrock_* gcs_* openai_* s3_* vertex_* watsonx_*",
+                anthropic* aws_* azure* bedrock_* gcs_* openai_* s3_* vertex_* watsonx_* github_* oauth_* \
+                token_exchange_*",
     },
     Row {
         reason: "carries other fields past this check",
@@ -62,7 +64,8 @@ const TABLE: [Row; 11] = [
                 eos_token final_prompt_value *_continue_message ensure_alternating_roles supports_system_message \
                 disable_add_transform_* enable_json_schema_validation merge_reasoning_content_in_choices \
                 output_vector_size acompletion aembedding aimg_generation allm_* async_call *text_completion \
-                complete_response stream_chunk_size stream_response shared_session",
+                complete_response stream_chunk_size stream_response shared_session fake_stream *_cache_overrides \
+                daily_reset_time rpd tpd tpm_* initial_prompt_value *mcp_handler* mixpanel_* parent_otel_span",
     },
     Row {
         reason: "raises a limit of the server, or repeats the request at the owner's cost",
