@@ -15,7 +15,7 @@ SKIPPED = dict.fromkeys(
     ["test_interpreter_shutdown", "test_submit_after_interpreter_shutdown", "test_hang_gh83386"],
     "it imports the executor's class from concurrent.futures; test_executor.py covers the end of a program",
 ) | dict.fromkeys(
-    [f"test_nested_loop[{parent}-ciro]" for parent in ["loky", "back_compat_backend", "ciro"]],
+    [f"test_nested_loop[{parent}-ciro]" for parent in ["loky", "multiprocessing", "back_compat_backend", "ciro"]],
     "it uses the backend's name in a new process, where nobody has registered it",
 )
 
