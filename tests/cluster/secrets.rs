@@ -100,5 +100,7 @@ async fn secrets_are_not_in_logs_answers_or_printed_configuration() {
     assert!(log.contains("TRACE") && log.contains("127.0.0.1:1"), "everything is logged");
     contains_no_secret("the log", &log);
     cluster.restart(0).await;
+    // The threads of librdkafka are still connecting when the node ends. They must not crash it.
+    cluster.nodes[0].machine.slow_exit(secs(1));
     cluster.finish().await;
 }

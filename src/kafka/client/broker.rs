@@ -47,6 +47,7 @@ impl Broker {
     /// `topics`: names and numbers of partitions.
     pub fn start(brokers: u16, topics: &[(String, u32)]) -> Result<Self, Error> {
         let failed = |error: KafkaError| Error::Start(error.to_string());
+        super::settings::start_openssl();
         let cluster = MockCluster::new(i32::from(brokers)).map_err(failed)?;
         for (topic, partitions) in topics {
             let partitions = i32::try_from(*partitions).unwrap_or(i32::MAX);

@@ -23,8 +23,16 @@ const WRITE_QUEUE_MESSAGES: u32 = 20_000;
 /// How long a request may take before its connection is closed.
 const SOCKET_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Starts OpenSSL so that it frees nothing when the process ends. The threads of librdkafka may still be running then,
+/// and take their random numbers from it. This has no effect after librdkafka has started it.
+pub(super) fn start_openssl() {
+    #[cfg(feature = "tls")]
+    openssl_sys::init();
+}
+
 /// The settings of all clients.
 pub(super) fn common(options: &Options) -> ClientConfig {
+    start_openssl();
     let mut config = ClientConfig::new();
     config
         .set("bootstrap.servers", options.bootstrap_servers.join(","))

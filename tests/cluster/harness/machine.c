@@ -1,12 +1,13 @@
 /* A preloaded library that changes the clock and the disk that a node sees. At every call it reads
- * five native 64-bit numbers from a file in the node's directory:
+ * six native 64-bit numbers from a file in the node's directory:
  *
  *   0  milliseconds that are added to the wall clock, as if somebody had set it;
  *      monotonic clocks, timers and waits are not changed
  *   1  free disk space in bytes; negative: the real value
  *   2  milliseconds that are added to every sync of a file
  *   3  not 0: no file can be written in the directory of stored files
- *   4  milliseconds that are added to every read of a stored file's block */
+ *   4  milliseconds that are added to every read of a stored file's block
+ *   5  milliseconds for which the process lives on after the exit handlers of its libraries */
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -31,7 +32,7 @@ __attribute__((constructor)) static void map_settings(void) {
     if (!data || snprintf(path, sizeof path, "%s/../machine", data) >= (int)sizeof path) return;
     int file = open(path, O_RDONLY | O_CLOEXEC);
     if (file < 0) return;
-    void *map = mmap(NULL, 5 * sizeof *settings, PROT_READ, MAP_SHARED, file, 0);
+    void *map = mmap(NULL, 6 * sizeof *settings, PROT_READ, MAP_SHARED, file, 0);
     close(file);
     if (map != MAP_FAILED) settings = map;
 }
@@ -80,6 +81,8 @@ static void delay(int setting) {
         nanosleep(&more, NULL);
     }
 }
+
+__attribute__((destructor)) static void linger(void) { delay(5); }
 
 static int late(int result) {
     delay(2);

@@ -20,6 +20,7 @@ impl Machine {
         let file = OpenOptions::new().write(true).create_new(true).open(node.join("machine")).unwrap();
         let machine = Self(file);
         machine.heal();
+        machine.slow_exit(Duration::ZERO);
         machine
     }
 
@@ -30,6 +31,11 @@ impl Machine {
         self.slow_disk(Duration::ZERO);
         self.read_only_files(false);
         self.slow_copies(Duration::ZERO);
+    }
+
+    /// Lets the node's threads run for so long after its libraries have cleaned up. Healing leaves this as it is.
+    pub fn slow_exit(&self, by: Duration) {
+        self.tell(5, i64::try_from(by.as_millis()).unwrap());
     }
 
     /// Shifts the wall clock by `ms`.
