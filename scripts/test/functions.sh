@@ -32,8 +32,9 @@ install_windows_python() {
     micromamba create --quiet --yes --prefix "$1/python" --override-channels --channel conda-forge --platform win-64 "python=$version" &&
     "$tools/uv" pip install --quiet --target "$1/python/Lib/site-packages" --python-platform windows --python-version "$version" \
       --only-binary :all: --requirements sdk/python/pyproject.toml && "$2" wineboot -i && "$2" winecfg -v win10 || return
-  # Python does without this module, which calls a function that Wine 8 lacks.
+  # Python does without these two, which call functions that Wine 8 lacks.
   rm -f "$1/python/DLLs/_wmi.pyd"
+  echo 'import _winapi; vars(_winapi).pop("CopyFile2", None)' >"$1/python/Lib/site-packages/wine.pth"
   # Programs in Rust, such as uv, import a function that Wine 8 lacks.
   printf 'LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng = advapi32.SystemFunction036\n' >"$1/random.def" &&
     ld -m i386pep --dll -e 0 -o "$WINEPREFIX/drive_c/windows/system32/bcryptprimitives.dll" "$1/random.def" && touch "$1/complete"
