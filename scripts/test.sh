@@ -36,6 +36,9 @@ RUN=$ROOT/run/test-$$
 . scripts/test/pilot.sh
 . scripts/test/shell.sh
 
+# Without a Starknet node, CI builds one for `payment`. That must not take the time of another step.
+if scripts/starknet.sh program >/dev/null 2>&1; then PAYMENT=essential; else PAYMENT=last; fi
+
 # Every step, with the first command that runs it (the quick one, --rest, or only --all), and with its kind:
 #
 #   first      runs before the others
@@ -48,8 +51,9 @@ TABLE=(
   {scripts,go,alerts,python_lints,contracts,clippy,seeds}:rest:computes
   {unit,smoke}:quick:waits
   {timers,disks,integration,scenarios,broker}:rest:waits
-  {payment,python,containers}:rest:essential
+  {python,containers}:rest:essential
   {alone,chaos,demo,ui}:rest:last
+  "payment:rest:$PAYMENT"
   {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
   {gpus,notebooks,model_servers,remote_shell,pools,windows}:all:last
   {confined,manifests,kubelet,compose,brokers,packages,pilot,host,image,docs,dependencies,advisories,fuzz}:all:last
@@ -560,8 +564,8 @@ install_schemathesis() { python_tools schemathesis "schemathesis==$SCHEMATHESIS_
 
 has_node() { scripts/starknet.sh status --json | jq -e .installed >/dev/null; }
 
-# A Starknet node takes about 30 minutes of CPU time to build, once a machine: only --all does. It is
-# begun with the first step and gets the time that the steps leave over.
+# A Starknet node takes about 30 minutes of CPU time to build, once a machine. --all begins that
+# with the first step, and gives it the time that the steps leave over.
 build_node_meanwhile() {
   [ "$ALL" = yes ] || return 0
   case " $* " in *' payment '* | *' chain '* | *' upgrade '*) ;; *) return 0 ;; esac
@@ -571,9 +575,12 @@ build_node_meanwhile() {
   NODE_BUILD=$!
 }
 
-# With --all it waits for that build, and says how far it is; if it failed, this is the second try.
+# With --all it waits for that build, and says how far it is; if it failed, this is the second try. CI builds until it
+# is late, and its next run continues that build.
 need_node() {
   [ "$ALL" = no ] || { scripts/starknet.sh fetch; return; }
+  local left=$((${CIRO_TEST_LATE_SECS:-0} - SECONDS))
+  [ "$left" -le 0 ] || timeout "$left" scripts/starknet.sh fetch
   has_node || skip 'PAYMENT WAS NOT TESTED: there is no Starknet node on the PATH or in the cache. scripts/starknet.sh fetch builds it'
 }
 

@@ -37,7 +37,7 @@ jobs:
         with:
           path: ~/.cache/ciro/starknet-devnet-*[0-9]
           key: starknet-${{ hashFiles('scripts/starknet.sh') }}
-      # Without it, .ci/run skips the tests of payment.
+      # .ci/run would build it only if the time allows.
       - name: Build the Starknet node
         if: steps.starknet.outputs.cache-hit != 'true'
         run: scripts/starknet.sh fetch
