@@ -33,7 +33,7 @@ test("the AI SDK's default call", async () => {
 
 test("the official package on a page of another origin", async (story) => {
   const site = createServer(async ({ url }, response) => {
-    const isScript = url.endsWith(".mjs");
+    const isScript = /\.m?js$/.test(url);
     response.setHeader("content-type", isScript ? "text/javascript" : "text/html");
     response.end(isScript ? await readFile(new URL(`node_modules/openai${url}`, import.meta.url)) : "");
   });
