@@ -1,6 +1,6 @@
 //! The texts that a word can become, so that `ciro-sh` knows which files a line may use.
 //!
-//! A shell expands [braces](super::braces) first, then variables, and [wildcards](super::wildcards) last. It is not known
+//! A shell expands [braces] first, then variables, and [wildcards](super::wildcards) last. It is not known
 //! whether the worker has bash or dash, so each step gives the results of both.
 
 use std::collections::BTreeMap;
