@@ -82,10 +82,13 @@ class User:
         self.name = f"run-{os.urandom(4).hex()}"
         return ["--name", self.name, "--cpus", "0.2", "--memory", "256m", *IN_IMAGE]
 
-    @contextlib.contextmanager
     def running(self, *arguments):
-        """Yields a run in the foreground, whose whole output so far is `shown()`."""
-        command = [*COMMAND, "run", *self.new_run(), *arguments]
+        return self.started("run", *self.new_run(), *arguments)
+
+    @contextlib.contextmanager
+    def started(self, *arguments):
+        """Yields a command in the foreground, whose whole output so far is `shown()`."""
+        command = [*COMMAND, *arguments]
         path = self.home / f"{self.name}.txt"
         with path.open("w") as output:
             process = subprocess.Popen(command, cwd=self.project, env=self.env, stdout=output, stderr=output)

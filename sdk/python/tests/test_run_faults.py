@@ -88,6 +88,17 @@ def test_files_that_the_store_cannot_take_come_from_the_worker(user, code):
     assert len(user.fetched()["model"]) == 40_000_000 and "a checkpoint was not stored" in said
 
 
+def test_a_fetch_says_that_it_waits_for_a_worker_that_is_off(user):
+    user.run("sh", "-c", "head -c 40000000 /dev/urandom >model")
+    for worker in ("w1", "w2"):
+        user.devnet("kill", worker)
+    with user.started("fetch", user.name, "--into", user.home / "again") as fetch:
+        until(lambda: "for the worker with the output" in fetch.shown())
+        user.devnet("resume")
+        assert fetch.wait() == 0
+    assert (user.home / "again/model").stat().st_size == 40_000_000 and fetch.shown().count("waiting") == 1
+
+
 def test_missing_files_make_the_exit_code_nonzero(user):
     said = user.run(
         "sh", "-c", "d=$(printf %0250d 0); mkdir -p $d/$d/$d/$d/$d; echo >$d/$d/$d/$d/$d/f", code=125

@@ -475,11 +475,17 @@ class Retries:
             return
         if time.monotonic() - self._since >= min(self._patience, patience or self._patience):
             raise error
+        if error.code == "output_unreachable":
+            self._warn_once(f"waiting at most {self._patience:g} s for the worker with the output: {error.detail}")
         await asyncio.sleep(max(retry_after, min(0.05 * 2 ** min(rounds, 6), 2) * random.uniform(0.5, 1)))
 
     async def wait_for_room(self, error: CiroError, retry_after: float) -> None:
-        if error.code.endswith("backlog_full") and not self._has_warned:
-            self._has_warned = True
-            log.warning("waiting for room in the cluster: %s", error.detail)
+        if error.code.endswith("backlog_full"):
+            self._warn_once(f"waiting for room in the cluster: {error.detail}")
         self.note_progress()
         await asyncio.sleep(max(retry_after, 0.1) * random.uniform(1, 1.5))
+
+    def _warn_once(self, text: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("%s", text)
