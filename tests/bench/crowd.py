@@ -93,8 +93,8 @@ class Crowd:
         for count, kind in [(workers // 2, "half"), (workers - workers // 2 - 1, "other"), (1, "rare")]:
             self.start(count, kind)
         self.note(workers=workers, join_secs=seconds_until(lambda: get(node, "/status")["workers"]["online"] >= workers))
-        # Idle workers move one connection to TCP with each heartbeat.
-        time.sleep(45 if QUIC else 12)
+        # In its first minute a worker repeats its registration more often, and moves its connections to TCP.
+        time.sleep(62)
         self.idle_us = idle_us_per_sec(30)
         self.note(idle_us_per_worker_and_sec=round((self.idle_us - alone) / workers))
 
