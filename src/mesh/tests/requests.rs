@@ -145,38 +145,27 @@ async fn a_full_inbox_refuses_workers_but_not_members() {
         workers.push(node(n, worker(&[&b])).await);
     }
     let peer = b.id();
-    let flood = workers.iter().flat_map(|worker| {
-        (0..64).map(move |_| worker.handle.request(peer, Lane::Worker, Bytes::new(), Duration::from_secs(5)))
-    });
+    let flood = workers.iter().flat_map(|worker| (0..64).map(move |_| worker.ask(peer, Lane::Worker, b"")));
     let flood = futures::future::join_all(flood);
-    let refused = async {
-        eventually("a worker is refused", || {
-            b.handle.stats().lanes.iter().any(|lane| lane.lane == "worker" && lane.refused > 0)
-        })
-        .await;
-        let asked = a.ask(peer, Lane::Control, b"heartbeat");
-        let served = async {
-            // The member's request is delivered before the workers' waiting ones.
-            for n in 0.. {
-                let request = requests.recv().await.unwrap();
-                if request.lane == Lane::Control {
-                    request.reply.send(request.body);
-                    return n;
-                }
-                if n == 31 {
-                    eventually("the heartbeat waits", || {
-                        b.handle.stats().lanes.iter().any(|lane| lane.lane == "control" && lane.requests_in > 0)
-                    })
-                    .await;
-                }
-            }
-            unreachable!()
-        };
-        let (answer, before) = tokio::join!(asked, served);
-        assert_eq!(answer.unwrap(), "heartbeat");
-        assert!(before <= 100, "{before} requests of workers came first");
+    let counts_of = |name: &str| b.handle.stats().lanes.into_iter().find(|lane| lane.lane == name).unwrap();
+    let heartbeats = async {
+        eventually("a worker is refused", || counts_of("worker").refused > 0).await;
+        tokio::join!(a.ask(peer, Lane::Control, b"heartbeat"), a.ask(peer, Lane::Control, b"heartbeat"))
     };
-    let (answers, ()) = tokio::join!(flood, refused);
+    let served = async move {
+        // A request is counted before it is queued, and the next one of its stream is read after that.
+        eventually("a heartbeat is queued", || counts_of("control").requests_in == 2).await;
+        let mut lanes = Vec::new();
+        while lanes.iter().filter(|lane| **lane == Lane::Control).count() < 2 {
+            let request = requests.recv().await.unwrap();
+            lanes.push(request.lane);
+            request.reply.send(request.body);
+        }
+        lanes.iter().take_while(|lane| **lane == Lane::Worker).count()
+    };
+    let (answers, (first, second), before) = tokio::join!(flood, heartbeats, served);
+    assert_eq!([first.unwrap(), second.unwrap()], ["heartbeat"; 2]);
+    assert!(before <= crate::inbound::INBOX_QUEUE, "{before} requests of workers came first");
     let busy = answers.iter().filter(|answer| matches!(answer, Err(Error::Refused { reason, .. }) if reason == "busy"));
     assert!(busy.count() > 0);
 }
