@@ -12,7 +12,6 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::cluster::Cluster;
-use crate::harness::process::runs_job;
 use crate::harness::programs::{self, clean, run};
 use crate::strangers::config;
 use crate::{secs, until};
@@ -172,10 +171,11 @@ async fn sighup_stops_the_worker_and_its_job_unless_it_was_ignored() {
     let config = config(1, "sleep 600") + "shutdown_grace_secs = 0";
     cluster.add_worker_through(&["/usr/bin/env", "--default-signal=HUP"], &config);
     let job = cluster.start_job("long", json!({})).await;
-    until(secs(30), "the command runs", async || runs_job(&job).then_some(())).await;
+    until(secs(30), "the command runs", async || cluster.runs_job(&job).then_some(())).await;
     let mut process = cluster.workers[0].process.take().unwrap();
     process.signal(Signal::SIGHUP);
-    assert!(process.wait(secs(30)).await.success() && !runs_job(&job));
+    assert!(process.wait(secs(30)).await.success());
+    assert!(!cluster.runs_job(&job));
 
     cluster.add_worker_through(&["/usr/bin/env", "--ignore-signal=HUP"], &config.replace("sleep 600", "cat"));
     cluster.id_of_worker(1).await;

@@ -8,7 +8,6 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use crate::harness::cluster::Cluster;
-use crate::harness::process::runs_job;
 use crate::harness::programs::run;
 use crate::{secs, until};
 
@@ -71,9 +70,10 @@ impl Jobs {
             cluster.cli(0, &["job", "logs", &job]).contains("busy").then_some(())
         })
         .await;
+        assert!(cluster.runs_job(&job));
         assert!(run(&mut cluster.as_owner(0, &["pause", "--all"])).contains("1 job handed back, 0 jobs still"));
         assert_eq!(cluster.client.in_state(0, &job, "pending", secs(30)).await["failures"], 0);
-        assert!(!runs_job(&job));
+        assert!(!cluster.runs_job(&job));
         cluster.client.cancel(0, &job).await;
         run(&mut cluster.as_owner(0, &["resume"]));
     }

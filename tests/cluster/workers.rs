@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 
 use crate::harness::client::{Ticket, answer};
 use crate::harness::cluster::Cluster;
-use crate::harness::process::runs_job;
 use crate::{secs, until};
 
 /// The longest time until a silent worker is noticed, also when the leader dies with it.
@@ -164,12 +163,12 @@ async fn a_cancelled_job_is_stopped_on_its_worker() {
     let (ticket, worker) = running_job(&cluster, follower, 50.0).await;
     until_running_jobs(&cluster, follower, &worker, 1).await;
     // A worker reports a job before its process is started.
-    until(secs(10), "the job's process runs", async || runs_job(&ticket.id).then_some(())).await;
+    until(secs(10), "the job's process runs", async || cluster.runs_job(&ticket.id).then_some(())).await;
     let answer = cluster.client.cancel(follower, &ticket.id).await;
     let accepted = clock::instant();
     assert!(answer.status < 300, "{answer:?}");
     cluster.client.expect_end(&ticket.id, "cancelled");
-    until(STOPPED, "the job's process is gone", async || (!runs_job(&ticket.id)).then_some(())).await;
+    until(STOPPED, "the job's process is gone", async || (!cluster.runs_job(&ticket.id)).then_some(())).await;
     println!("the process was gone {:?} after its job was cancelled", accepted.elapsed());
     until_running_jobs(&cluster, follower, &worker, 0).await;
     cluster.finish().await;
@@ -186,7 +185,10 @@ async fn a_worker_paused_beyond_its_lease_changes_nothing_when_resumed() {
     let job = cluster.client.ended(0, &ticket.id, secs(20)).await;
     assert_eq!((&job["state"], &job["attempt"]), (&json!("completed"), &json!(2)), "{job}");
     assert_ne!(job["worker_id"], paused_worker.as_str(), "{job}");
-    until(secs(20), "the paused worker's process has ended, too", async || (!runs_job(&ticket.id)).then_some(())).await;
+    until(secs(20), "the paused worker's process has ended, too", async || {
+        (!cluster.runs_job(&ticket.id)).then_some(())
+    })
+    .await;
     cluster.resume_worker(number);
     until_running_jobs(&cluster, 0, &paused_worker, 0).await;
     cluster.workers_online(2).await;

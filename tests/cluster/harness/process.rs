@@ -148,15 +148,6 @@ impl Drop for Process {
     }
 }
 
-/// Whether a process of this job is running. Workers set the variable for all of them.
-pub fn runs_job(id: &str) -> bool {
-    let mark = format!("CIRO_JOB_ID={id}");
-    fs::read_dir("/proc").unwrap().flatten().any(|entry| {
-        let environment = fs::read(entry.path().join("environ")).unwrap_or_default();
-        environment.split(|byte| *byte == 0).any(|variable| variable == mark.as_bytes())
-    })
-}
-
 fn pid(id: u32) -> Pid {
     Pid::from_raw(i32::try_from(id).unwrap())
 }

@@ -7,7 +7,6 @@ use serde_json::json;
 
 use super::offers::saving;
 use crate::harness::cluster::Cluster;
-use crate::harness::process::runs_job;
 use crate::outputs::{SMALL_FILES, large_result};
 use crate::strangers::config;
 use crate::{secs, until};
@@ -29,16 +28,16 @@ async fn pause_all_hands_back_a_job_on_its_last_attempt_and_costs_no_reputation(
     cluster.trusted(1, &saving(&config(0, &line))).await;
     let ordinary = cluster.start_job("ordinary", json!({"retry": {"max_attempts": 1}})).await;
     cluster.start_job("saving", json!({"retry": {"max_attempts": 1}, "save_every_secs": 600})).await;
-    until(secs(30), "the command runs", async || runs_job(&ordinary).then_some(())).await;
+    until(secs(30), "the command runs", async || cluster.runs_job(&ordinary).then_some(())).await;
 
     let (result, messages) = cluster.tell_owner(&["pause", "--now"]);
     assert_eq!(result, "paused; 1 job handed back, 1 job still running\n");
-    assert!(messages.contains("`ciro-worker pause --all`") && runs_job(&ordinary), "{messages}");
+    assert!(messages.contains("`ciro-worker pause --all`") && cluster.runs_job(&ordinary), "{messages}");
 
     let (result, messages) = cluster.tell_owner(&["pause", "--all"]);
     assert_eq!(result, "paused; 1 job handed back, 0 jobs still running\n");
     assert!(messages.contains("is lost and unpaid") && messages.contains(&ordinary), "{messages}");
-    assert!(!runs_job(&ordinary));
+    assert!(!cluster.runs_job(&ordinary));
     assert_eq!(cluster.client.in_state(0, &ordinary, "pending", secs(30)).await["failures"], 0);
     assert!(cluster.cli(0, &["job", "logs", &ordinary]).contains("the worker's owner needs the machine"));
     assert_eq!(cluster.until_cause(0, "paused").await["reputation_changes"], json!([]));

@@ -83,6 +83,21 @@ impl Cluster {
         self.workers.len() - 1
     }
 
+    /// Whether a process of this job runs on a worker of this cluster.
+    ///
+    /// A job of another scenario may have the same key, and so the same id. The cluster's directory tells them apart: a
+    /// command has it in its environment, and a container among its mounts.
+    pub fn runs_job(&self, id: &str) -> bool {
+        let mark = format!("CIRO_JOB_ID={id}");
+        let directory = self.dir.path().file_name().unwrap().to_str().unwrap();
+        fs::read_dir("/proc").unwrap().flatten().any(|process| {
+            let has = |file: &str, text: &str| {
+                String::from_utf8_lossy(&fs::read(process.path().join(file)).unwrap_or_default()).contains(text)
+            };
+            has("environ", &mark) && (has("environ", directory) || has("mountinfo", directory))
+        })
+    }
+
     /// Waits until a worker has logged `words`.
     pub async fn until_worker_logged(&self, worker: usize, words: &str) {
         let log = self.workers[worker].dir.join("log");
