@@ -45,7 +45,7 @@ if scripts/starknet.sh program >/dev/null 2>&1; then PAYMENT=essential; else PAY
 #   computes   has no time limits, and runs at idle priority beside the next kind
 #   waits      leaves the CPUs idle for much of its time
 #   essential  tests money or users' code. It runs afterwards with nothing beside it, however late it is
-#   last       follows in this order, also with nothing beside it, and does not begin after CIRO_TEST_LATE_SECS
+#   last       follows in this order, also with nothing beside it, and begins only if it can end before CIRO_TEST_END_SECS
 TABLE=(
   {format,build}:quick:first
   {scripts,go,alerts,python_lints,contracts,clippy,seeds}:rest:computes
@@ -105,9 +105,11 @@ step_scripts() {
 
 only_last_steps_are_skipped_when_late() {
   local said
-  said=$(CIRO_TEST_LATE_SECS=0 && RUN=$RUN/late && LOG=$RUN/log && TESTS=$RUN/none && PLACE=foreground && mkdir "$RUN" &&
-    step_python() { true; } && step_ui() { false; } && run_steps ui python >/dev/null && verdict_of python && say_unchecked ui)
-  [[ $said = ok*'ui: THIS STEP WAS NOT RUN'* ]] || { say "a late run must run python, and warn that it skips ui, but it says: $said"; return 1; }
+  said=$(CIRO_TEST_END_SECS=$((SECONDS + 15 * 60)) && RUN=$RUN/late && LOG=$RUN/log && TESTS=$RUN/none && PLACE=foreground && mkdir "$RUN" &&
+    step_python() { true; } && step_alone() { false; } && step_ui() { true; } && run_steps alone ui python >/dev/null &&
+    verdict_of python && verdict_of ui && say_unchecked alone)
+  [[ $said = ok?ok*'alone: THIS STEP WAS NOT RUN'* ]] ||
+    { say "a late run must run python and ui, and warn that it skips alone, but it says: $said"; return 1; }
 }
 
 # All files of the steps are read into one shell, where a second function of one name replaces the first in silence.
@@ -579,7 +581,8 @@ build_node_meanwhile() {
 # is late, and its next run continues that build.
 need_node() {
   [ "$ALL" = no ] || { scripts/starknet.sh fetch; return; }
-  local left=$((${CIRO_TEST_LATE_SECS:-0} - SECONDS))
+  local left
+  left=$(spare_secs)
   [ "$left" -le 0 ] || timeout "$left" scripts/starknet.sh fetch
   has_node || skip 'PAYMENT WAS NOT TESTED: there is no Starknet node on the PATH or in the cache. scripts/starknet.sh fetch builds it'
 }

@@ -46,8 +46,16 @@ run_step() {
 
 # A run that is ended from outside gives no verdict on any step. So on a slow machine, the last steps give way.
 is_in_time() {
-  [ -n "${CIRO_TEST_LATE_SECS:-}" ] && [ "$SECONDS" -ge "$CIRO_TEST_LATE_SECS" ] && [ -n "$(of_kind last "$STEP")" ] || return 0
+  [ -n "${CIRO_TEST_END_SECS:-}" ] && [ "$(spare_secs)" -le 0 ] && [ -n "$(of_kind last "$STEP")" ] || return 0
   skip "THIS STEP WAS NOT RUN, because the steps before it took $((SECONDS / 60)) minutes. To run it: scripts/test.sh $STEP"
+}
+
+# How much later the current step could begin, and still end before CIRO_TEST_END_SECS. Its minutes are those of the
+# slowest machine that we know, with a margin.
+spare_secs() {
+  local minutes=21
+  case $STEP in chaos | demo | ui) minutes=8 ;; esac
+  say $((${CIRO_TEST_END_SECS:-0} - minutes * 60 - SECONDS))
 }
 
 TICKS_PER_SECOND=$(getconf CLK_TCK)
