@@ -14,12 +14,13 @@ from ciro import Client
 
 
 @contextlib.contextmanager
-def worker(devnet, url, server="", more="", program="ciro-worker"):
+def worker(devnet, url, server="", more=""):
     """Yields the worker's id once it is registered. `server` are further keys of the server, `more` further tables."""
     with tempfile.TemporaryDirectory() as directory:
         config = Path(directory, "worker.toml")
         config.write_text(f'[jobs.model.server]\nurl = "{url}"\nparallel = 20\n{server}\n{more}')
-        command = [Path(os.environ["CIRO_BIN_DIR"], program), "--config", config, "--data-dir", f"{directory}/data"]
+        program = Path(os.environ["CIRO_BIN_DIR"], "ciro-worker")
+        command = [program, "--config", config, "--data-dir", f"{directory}/data"]
         command += ["--network", "ciro-devnet", *(f"--coordinator={node['p2p']}" for node in devnet.nodes())]
         process = subprocess.Popen(command, env={**os.environ, "RUST_LOG": "warn"})
         try:

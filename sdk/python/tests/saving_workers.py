@@ -22,11 +22,11 @@ SCRIPT = '["sh", "{input}", "{files}", "{outputs}"]'
 
 
 class Worker:
-    def __init__(self, devnet, directory, command=SCRIPT, more="", program="ciro-worker"):
+    def __init__(self, devnet, directory, command=SCRIPT, more=""):
         directory.mkdir()
         (directory / "worker.toml").write_text(CONFIG.format(directory=directory, command=command, more=more))
         self.data = directory / "data"
-        self.command = [Path(os.environ["CIRO_BIN_DIR"], program), "--config", directory / "worker.toml"]
+        self.command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-worker"), "--config", directory / "worker.toml"]
         self.network = ["--network", "ciro-devnet", *(f"--coordinator={node['p2p']}" for node in devnet.nodes())]
         self.start()
 

@@ -118,9 +118,8 @@ def test_a_broken_answer_loses_and_doubles_nothing(devnet, cli, lost):
             assert (run(), submitted(cli) - before, armed) == ("text", 1, [])
 
 
-@pytest.mark.parametrize("preference", [b"await-result=00", b"not-understood1"], ids=["long job", "older node"])
-def test_an_answer_without_the_end_is_followed_by_the_usual_wait(devnet, cli, preference):
-    proxy = Recorder(devnet, up=lambda data: data.replace(b"await-result=10", preference))
+def test_an_answer_without_the_end_is_followed_by_the_usual_wait(devnet, cli):
+    proxy = Recorder(devnet, up=lambda data: data.replace(b"await-result=10", b"await-result=00"))
     with proxy, Client(proxy.url) as ciro:
         assert ciro.function(lambda: "text").remote() == "text"
         assert [it for it in proxy.take_requests() if "/result" in it]

@@ -18,7 +18,7 @@ import ciro
 READ = {
     "Balance": ["client", "available", "reserved", "spent"],
     "BatchAnswer": ["results", "applied_index"],
-    "BatchItem": ["index", "status", "job", "id", "state", "problem"],
+    "BatchItem": ["index", "status", "id", "state", "problem"],
     "Checkpoint": ["sha256", "size"],
     "Currency": ["symbol", "decimals"],
     "Explanation": ["state", "reason", "detail"],
@@ -55,7 +55,7 @@ READ = {
     ],
     "Exposure": ["price", "timeout_secs"],
     "JobStatus": ["id", "state", "applied_index"],
-    "KeyedJobs": ["ids", "all_ids", "removed_ids"],
+    "KeyedJobs": ["all_ids", "removed_ids"],
     "LogPart": ["data", "offset", "next_offset", "size", "ended"],
     "MapSize": ["calls", "per_job"],
     "OutputRef": ["size"],

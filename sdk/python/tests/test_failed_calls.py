@@ -93,10 +93,10 @@ def test_a_map_with_its_repeat_is_one_batch_that_counts_its_failed_calls(ciro, c
 
 
 def test_the_label_of_a_map_changes_no_id(ciro, devnet, monkeypatch):
-    """The inputs fill several requests, and the ids depend on where each of them ends."""
+    """Stored maps may lack it. The inputs fill several requests, and the ids depend on where each of them ends."""
     inputs, key = [f"{number:2000}" for number in range(900)], "k" * 255
-    with monkeypatch.context() as older:
-        older.setattr("ciro._client.LABEL_LEVEL", 1_000)
+    with monkeypatch.context() as unlabelled:
+        unlabelled.setattr("ciro._map.Mapper.label", lambda *_: None)
         before = ciro.map("nobody_has_this", inputs[:800], key=key)
     after = ciro.map("nobody_has_this", inputs, key=key)
     assert [job.id for job in after][:800] == [job.id for job in before]

@@ -57,14 +57,17 @@ def is_ready(shown):
     return shown["last_heartbeat_at"] and not shown["unavailable"]
 
 
-def ask_beside_a_broken_server(devnet, client, ciro, server, fault, program="ciro-worker"):
+@pytest.mark.parametrize(
+    "fault", [it if it in ("error", "comments") else pytest.param(it, marks=pytest.mark.long) for it in FAULTS]
+)
+def test_all_requests_get_the_healthy_answer_and_a_broken_server_earns_nothing(devnet, client, ciro, server, fault):
     def ask(number):
         stream = chat(client, f"word{number}", stream=True, **options(first_token_secs=5))
         return list(words(stream)), job_of(ciro, stream).info()["worker_id"]
 
     with (
         ModelServer(fault) as broken,
-        worker(devnet, broken.url, more=flat(9), program=program) as cheap,
+        worker(devnet, broken.url, more=flat(9)) as cheap,
         worker(devnet, server.url, more=flat(10)) as healthy,
         concurrent.futures.ThreadPoolExecutor(20) as pool,
     ):
@@ -76,21 +79,6 @@ def ask_beside_a_broken_server(devnet, client, ciro, server, fault, program="cir
         assert {totals[name] for name in ("unsettled", "owed", "paid")} == {"0"}
         assert chat(client, "hello", model="private").choices, "the other models are not paused"
         broken.shutdown()
-
-
-@pytest.mark.parametrize(
-    "fault", ["error", "comments"] + [pytest.param(it, marks=pytest.mark.long) for it in ("empty", "html", "nothing")]
-)
-def test_all_requests_get_the_healthy_answer_and_a_broken_server_earns_nothing(devnet, client, ciro, server, fault):
-    ask_beside_a_broken_server(devnet, client, ciro, server, fault)
-
-
-@pytest.mark.skipif("CIRO_TEST_LEVEL4_BUILD" not in os.environ, reason="the step upgrade runs it")
-@pytest.mark.parametrize("fault", FAULTS)
-def test_nodes_check_the_answers_of_an_older_worker(devnet, client, ciro, server, fault):
-    ask_beside_a_broken_server(
-        devnet, client, ciro, server, fault, f"{os.environ['CIRO_TEST_LEVEL4_BUILD']}/ciro-worker"
-    )
 
 
 def test_errors_reach_the_client_once_and_harm_no_worker(devnet, client, ciro, server):

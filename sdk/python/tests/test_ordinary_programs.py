@@ -1,6 +1,5 @@
 """What ordinary programs do with pools gives the local result, or names a fix that works in one step."""
 
-import asyncio
 import mmap
 import multiprocessing
 import os
@@ -132,10 +131,11 @@ def test_the_standard_error_of_a_function_stays_apart_from_its_output(program, k
     assert said == ("1,done\n2,done\n", "working\na child\n" * 2)
 
 
-def test_both_streams_stay_apart_on_a_worker_that_keeps_no_process(ciro, capsys):
+def test_both_streams_stay_apart_on_a_worker_that_keeps_no_process(ciro, capsys, monkeypatch):
     """A job without keep_warm_secs runs as on such a worker."""
-    ciro._twin._launcher.has_level = lambda _: asyncio.sleep(0, False)
-    with ciro.executor() as pool:
+    monkeypatch.setattr("ciro._functions.launcher.has_one_log", lambda _: True)
+    monkeypatch.setattr("ciro._functions.calls.has_one_log", lambda _: True)
+    with ciro.executor(keep_warm=0) as pool:
         pool.submit(os.system, "echo out; echo error >&2").result()
     assert capsys.readouterr() == ("out\n", "error\n")
 

@@ -267,6 +267,7 @@ def offer(**fields):
         "architecture": "x86_64",
         "metered": True,
         "runs": True,
+        "ssh": False,
         "hourly_prices": prices,
         **fields,
     }
@@ -289,7 +290,7 @@ def test_a_run_gets_a_type_with_a_network_if_one_fits_and_less_if_no_worker_is_l
     for types, wishes, text in [
         ({"python3_9": [offer()]}, {}, "types for runs are: python3_9"),
         ({COMMAND: [offer(metered=False)]}, {}, "hourly prices"),
-        ({COMMAND: [offer(runs=False)]}, {}, "upgrade"),
+        ({COMMAND: [offer(runs=False)]}, {}, "takes runs"),
         ({"container": containers}, {"image": "python-evil"}, "allow are: docker.io/library/python"),
     ]:
         with pytest.raises(CiroError, match=text):

@@ -85,6 +85,5 @@ def test_errors_name_flags_and_help_is_short(ciro, cli, terminal):
     assert "--state all" in terminal("job cancel-all", code=4)
     assert re.search("Commands:\n +run", terminal("job", code=2))
     assert len(terminal("job run -h")) * 2 < len(terminal("job run --help"))
-    for flag in ["--timeout", "--timeout-secs"]:
-        job = cli("job", "submit", "-t", "sh", "--payload", "true", flag, "10m", "--deadline", "2h").stdout.strip()
-        assert ciro.job(job).info()["timeout_secs"] == 600
+    job = cli("job", "submit", "-t", "sh", "--payload", "true", "--timeout", "10m", "--deadline", "2h").stdout.strip()
+    assert ciro.job(job).info()["timeout_secs"] == 600

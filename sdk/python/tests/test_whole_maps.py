@@ -195,7 +195,7 @@ def test_the_calls_after_a_cancelled_job_have_their_positions(ciro, work, key, c
 
 
 def test_without_the_label_an_unknown_number_of_calls_is_named(devnet, work, key, caplog, monkeypatch):
-    monkeypatch.setattr("ciro._functions.launcher.LABEL_LEVEL", 1_000)
+    monkeypatch.setattr(Mapper, "label", lambda *_: None)
     cancelled_in_front(work, key)
     work.map(range(1, 7), key=f"{key} whole", batch=4)
 

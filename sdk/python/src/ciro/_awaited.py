@@ -41,7 +41,7 @@ class Answer:
             raise
 
     async def last_line(self) -> dict[str, Any]:
-        """Empty if the connection broke, or the node is older."""
+        """Empty if the connection broke."""
         with contextlib.closing(self), contextlib.suppress(ValueError):
             if self._response:
                 line = dict(json.loads(self._rest + await self._read_rest(self._response)))

@@ -12,7 +12,7 @@ from typing_extensions import Self, Unpack
 
 from ._balance import Balance, read_balance
 from ._ends import Ends
-from ._errors import ApiError, CiroError, JobFailed, is_outage
+from ._errors import CiroError, JobFailed, is_outage
 from ._functions.calls import AsyncCalls, notice_for
 from ._functions.fetched import fetched_by_jobs, fetched_by_key
 from ._functions.function import AsyncFunction, P, R
@@ -21,7 +21,7 @@ from ._functions.options import FunctionOptions
 from ._interrupts import Notice, name_submitted, waiting
 from ._jobs import AsyncJob, AsyncJobs, jobs_of, post_job
 from ._keyed import MapSize, error_if_incomplete, find_map, size_of
-from ._map import LABEL_LEVEL, Mapper, groups, size_of_inputs
+from ._map import Mapper, groups, size_of_inputs
 from ._results import AsyncResult
 from ._settings import find_nodes
 from ._statement import Statement, read_statement
@@ -157,10 +157,7 @@ class AsyncClient:
     async def _mapper(self, type: str, key: str | None, options: JobOptions, size: MapSize | None) -> Mapper:
         common = await common_fields(type, options, self._uploads, self._transport)
         mapper = Mapper(self._transport, self._ends, self._uploads, common, key)
-        # Nodes of the first releases do not tell their level.
-        with contextlib.suppress(ApiError):
-            if await self._launcher.has_level(LABEL_LEVEL):
-                mapper.label(mapper.key, size)
+        mapper.label(mapper.key, size)
         return mapper
 
     async def _submit(

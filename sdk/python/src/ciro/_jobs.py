@@ -229,11 +229,7 @@ async def _first_results(jobs: list[AsyncJob]) -> list[AsyncResult]:
     if not (completed := list(itertools.takewhile(AsyncJob._completed_at, jobs))):
         return []
     ids, index = ",".join(job.id for job in completed), max(job._completed_at() for job in completed)
-    try:
-        answer = await jobs[0]._transport.call("GET", "/jobs/results", {"ids": ids, "min_index": index})
-    except ApiError:
-        # Nodes of version 0.2.0 lack the route. Any other error comes again.
-        return []
+    answer = await jobs[0]._transport.call("GET", "/jobs/results", {"ids": ids, "min_index": index})
     return [AsyncResult(job._transport, job.id, it) for job, it in zip(completed, answer["results"], strict=False)]
 
 
@@ -394,13 +390,7 @@ class AsyncJobs(JobList[AsyncJob]):
         if not self._key or not self._jobs:
             return []
         transport, ends = self._jobs[0]._transport, self._jobs[0]._ends
-        try:
-            repeats = [it async for it in repeats_of(transport, self._key)]
-        except ApiError as error:
-            # Nodes of version 0.2.0 lack the route.
-            if error.status not in (400, 404):
-                raise
-            return []
+        repeats = [it async for it in repeats_of(transport, self._key)]
         return [job for it in repeats for job in AsyncJobs(jobs_of(transport, ends, it), "", False, it.key)]
 
     def _bar(self) -> "tqdm[NoReturn]":

@@ -1,7 +1,4 @@
-"""Finds the jobs of a map by its key, and tells whether they are all of it.
-
-A node of version 0.5.0 names only the jobs before the first removed one, and no job there has the size of its map.
-"""
+"""Finds the jobs of a map by its key, and tells whether they are all of it."""
 
 import hashlib
 import math
@@ -54,10 +51,10 @@ async def find_map(transport: Transport, key: str) -> Keyed:
     while True:
         query = {"key": key_at(key, len(found.ids)), "consistency": "linearizable"}
         answer = await transport.call("GET", "/jobs/keyed", query)
-        if not (ids := answer.get("all_ids", answer["ids"])):
+        if not answer["all_ids"]:
             return found
-        found.ids.extend(ids)
-        found.removed.update(answer.get("removed_ids", []))
+        found.ids.extend(answer["all_ids"])
+        found.removed.update(answer["removed_ids"])
 
 
 async def repeats_of(transport: Transport, key: str) -> AsyncGenerator[Keyed, None]:

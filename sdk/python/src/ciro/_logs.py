@@ -66,8 +66,8 @@ async def _of_attempt(
                     yield line
             return
         except ApiError as error:
-            # The worker does not know the order of both streams, or the node is older.
-            if streams != ["merged"] or error.code not in ("no_log", "invalid_parameter"):
+            # The worker does not know the order of both streams.
+            if streams != ["merged"] or error.code != "no_log":
                 raise
 
 

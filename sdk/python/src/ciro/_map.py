@@ -45,8 +45,7 @@ CONFLICT = "idempotency_conflict"
 FORGOTTEN = "job_forgotten"
 _LASTING = (CONFLICT, FORGOTTEN)
 
-# From this feature level on, a job can name its map. That label has at most so many bytes.
-LABEL_LEVEL = 7
+# The label that names a job's map has at most so many bytes.
 _LABEL_BYTES = 255
 
 
@@ -166,10 +165,7 @@ class Mapper:
 
     async def _find_existing(self) -> Keyed:
         if self._existing is None:
-            self._existing = Keyed(self.key, [], set())
-            # Nodes of the first releases cannot look for a key.
-            with contextlib.suppress(ApiError):
-                self._existing = await find_map(self._transport, self.key)
+            self._existing = await find_map(self._transport, self.key)
         return self._existing
 
     async def _refuse_other_secrets(self) -> None:
@@ -240,10 +236,9 @@ class Mapper:
             answer = await self._transport.call("POST", "/jobs/batch", query, body=body, headers=headers)
             for item in answer["results"]:
                 if item["status"] < 400:
-                    # Nodes of version 0.2.0 answer with the whole job.
-                    job = item.get("job", item)
-                    end = self._ends.expect(job["id"], job["state"], answer["applied_index"]) if is_unbroken() else None
-                    self._jobs[start + first + item["index"]] = AsyncJob(self._transport, self._ends, job["id"], end)
+                    job_id = item["id"]
+                    end = self._ends.expect(job_id, item["state"], answer["applied_index"]) if is_unbroken() else None
+                    self._jobs[start + first + item["index"]] = AsyncJob(self._transport, self._ends, job_id, end)
         return [item for item in answer["results"] if item["status"] >= 400]
 
     async def _post_awaited(self, answer: Answer, body: bytes, headers: dict[str, str]) -> list[Any]:

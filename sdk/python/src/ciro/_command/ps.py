@@ -45,8 +45,7 @@ async def main(arguments: argparse.Namespace) -> int:
         runs, currency = await _runs(transport, arguments.all), await currency_of(transport)
         cluster, waits = await asyncio.gather(shares.shares_of(transport), _waits(transport, runs))
         await _tell_balance(transport, currency)
-    if cluster:
-        _print_cluster(cluster)
+    _print_cluster(cluster)
     if not runs:
         say("you have no runs; `ciro run COMMAND` starts one")
         return 0

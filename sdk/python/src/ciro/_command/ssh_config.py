@@ -103,6 +103,6 @@ async def _warn_of_strangers() -> None:
     is_safe = False
     with contextlib.suppress(CiroError):
         async with connected() as transport:
-            is_safe = (await transport.call("GET", "/job-types", patience=0)).get("closed", False)
+            is_safe = (await transport.call("GET", "/job-types", patience=0))["closed"]
     if not is_safe:
         say(_STRANGERS)

@@ -1,6 +1,6 @@
 """How a browser enters `ciro ui`: a small page exchanges the code in its URL for the secret of this process.
 
-The page stores the secret where the web UI keeps a token, so this also works with the web UI of older nodes.
+The page stores the secret where the web UI keeps a token.
 
 Invariants
 

@@ -18,7 +18,7 @@ from .._ends import Ends
 from .._errors import ApiError, CiroError
 from .._jobs import AsyncJob, jobs_of
 from .._keyed import Keyed, MapSize, error_if_incomplete, find_map, size_of
-from .._map import CONFLICT, FORGOTTEN, LABEL_LEVEL, Mapper, groups
+from .._map import CONFLICT, FORGOTTEN, Mapper, groups
 from .._submission import common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
@@ -45,7 +45,6 @@ _PIN = f'Add image="{IMAGE}@sha256:DIGEST". After "docker pull {IMAGE}", the lin
 _LARGE_BYTES = 32 << 20
 # The cluster's job types are asked for again after this time.
 _OFFER_SECS = 5
-_KEEP_WARM_LEVEL = 6
 
 
 @dataclasses.dataclass
@@ -103,18 +102,14 @@ class Launcher:
 
     async def slots(self, options: FunctionOptions) -> int:
         """Of the workers that would run a function with these options."""
-        types = (await self._offer())["job_types"]
+        types = await self._job_types()
         names = [options.get("type", "container")] if options.keys() & {"type", "image"} else ["container", COMMAND]
         return max((int(it["slots"]) for it in types if it["type"] in names), default=0)
 
-    async def _offer(self) -> Any:
-        """The cluster's job types and its feature level."""
+    async def _job_types(self) -> Any:
         if not self._offered or time.monotonic() - self._offered[0] > _OFFER_SECS:
-            self._offered = time.monotonic(), await self._transport.call("GET", "/job-types")
+            self._offered = time.monotonic(), (await self._transport.call("GET", "/job-types"))["job_types"]
         return self._offered[1]
-
-    async def has_level(self, level: int) -> bool:
-        return bool((await self._offer()).get("feature_level", 0) >= level)
 
     async def launch(self, work: Work, key: str | None, *, is_new: bool = False) -> Launched:
         """With a key that is not new, the jobs may exist already."""
@@ -193,7 +188,7 @@ class Launcher:
         kind, options = await self._job_type(work.options), work.options
         settings = settings_of(options, kind, is_executor=work.pool is not None)
         fields = await common_fields(kind, job_options_of(work.name, options, kind), self._known, self._transport)
-        if options.get("keep_warm") and await self.has_level(_KEEP_WARM_LEVEL):
+        if options.get("keep_warm"):
             fields["keep_warm_secs"] = seconds_of(options["keep_warm"])
         is_kept = "keep_warm_secs" in fields
         machine, ending = platform_of(options, kind), _digest_of(settings) if is_kept else b""
@@ -206,7 +201,7 @@ class Launcher:
             *(earlier.context_in(before.shared) if before else await self._store_context(work, own, is_kept)),
         ]
         if gpus.needs_gpu(options):
-            await self._require_gpu(fields, packages.torch, machine, before)
+            _require_gpu(fields, packages.torch, machine, before)
         if work.budget is not None:
             await self._limit_price(fields, work, key)
         if work.mark:
@@ -224,10 +219,9 @@ class Launcher:
 
     async def _submit_calls(self, work: Work, settings: Settings, fields: dict[str, Any], key: str) -> list[AsyncJob]:
         mapper = Mapper(self._transport, self._ends, self._uploads, fields, key)
-        if await self.has_level(LABEL_LEVEL):
-            name = work.pool.id if work.pool else work.first_key or key
-            mapper.label(None if work.is_single_call else name, work.size())
-            mapper.is_awaited = work.is_awaited
+        name = work.pool.id if work.pool else work.first_key or key
+        mapper.label(None if work.is_single_call else name, work.size())
+        mapper.is_awaited = work.is_awaited
         try:
             for portion in groups(differences.input_of(settings, calls) for calls in work.groups):
                 await mapper.add(portion)
@@ -258,7 +252,7 @@ class Launcher:
         """A type that allows the image. Without any, the workers' own Python if it has the client's version."""
         if "type" in options or "image" in options:
             return options.get("type", "container")
-        offered = {it["type"]: it["images"] for it in (await self._offer())["job_types"]}
+        offered = {it["type"]: it["images"] for it in await self._job_types()}
         if "container" in offered and (COMMAND not in offered or IMAGE.startswith(tuple(offered["container"]))):
             return "container"
         if COMMAND in offered:
@@ -339,15 +333,6 @@ class Launcher:
             context["is_executor"], context["executor_id"] = True, work.pool.id if is_kept else ""
         return [{"name": CONTEXT, **await self._known.upload(json.dumps(context).encode())}] if context else []
 
-    async def _require_gpu(
-        self, fields: dict[str, Any], torch: gpus.Torch | None, machine: str, before: earlier.Map | None
-    ) -> None:
-        """A job that reserves nothing does not begin to reserve a GPU."""
-        own = fields.get("resources") or {}
-        needed = gpus.resources_for(torch, machine, own, before.resources if before else None)
-        if needed != own and (own or "image" in fields) and await self.has_level(gpus.LEVEL):
-            fields["resources"] = needed
-
     async def _limit_price(self, fields: dict[str, Any], work: Work, key: str) -> None:
         price = price_within(int(await resolve_amount(work.budget, self._transport)), len(work.groups), work.options)
         fields["max_price"] = str(min(price, int(fields.get("max_price", price))))
@@ -355,6 +340,14 @@ class Launcher:
             # Jobs with other shared files are another batch, so no other map's checks are drawn from these.
             stored = await self._uploads.upload(hashlib.sha256(key.encode()).digest())
             fields["shared"].append({"name": ".ciro-map", **stored})
+
+
+def _require_gpu(fields: dict[str, Any], torch: gpus.Torch | None, machine: str, before: earlier.Map | None) -> None:
+    """A job that reserves nothing does not begin to reserve a GPU."""
+    own = fields.get("resources") or {}
+    needed = gpus.resources_for(torch, machine, own, before.resources if before else None)
+    if needed != own and (own or "image" in fields):
+        fields["resources"] = needed
 
 
 async def _patiently(work: Work, submit: Callable[[], Awaitable[list[AsyncJob]]]) -> list[AsyncJob]:

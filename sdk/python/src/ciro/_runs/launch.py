@@ -67,8 +67,6 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     data = [selection.data_of(option, root) for option in options.data]
     command = _command_of(options, root, data)
     cluster, caller = await asyncio.gather(transport.call("GET", "/job-types"), transport.call("GET", "/access/me"))
-    if cluster.get("feature_level", 0) < run.LEVEL:
-        raise run.too_old()
     is_private = cluster["closed"] or options.wishes.trusted
     if options.secrets and not is_private:
         raise CiroError("usage", "any stranger's worker could read the secrets", "Add --trusted.")

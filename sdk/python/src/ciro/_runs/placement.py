@@ -73,7 +73,8 @@ def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
     image = full_image_name(wishes.image or IMAGE)
     offers = [{**offer, "type": it["type"], "network": it.get("network")} for it in job_types for offer in it["offers"]]
     offers = _with_python(offers, wishes, image)
-    offers = _keep(offers, lambda it: it["runs"], "no worker is new enough for runs", "Their owners must upgrade them.")
+    hint = "A run saves its files, so an owner must set `checkpoints = true` in the job type of their worker."
+    offers = _keep(offers, lambda it: it["runs"], "no worker for it takes runs", hint)
     hint = "A run pays for its time, so an owner must set price.per_cpu_hour or price.per_gpu_hour, or no price at all."
     offers = _keep(offers, lambda it: it["metered"], "no worker has hourly prices", hint)
     hint = "Leave out --trusted, or ask the operator to run `ciro-coordinator worker trust`."
@@ -81,7 +82,7 @@ def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
     hint = (
         "That is their owners' choice: they allow it with `ssh = true` in the job type of their worker's configuration."
     )
-    offers = _keep(offers, lambda it: it.get("ssh") or not wishes.needs_ssh, "no worker for it allows SSH", hint)
+    offers = _keep(offers, lambda it: it["ssh"] or not wishes.needs_ssh, "no worker for it allows SSH", hint)
     offers = _large_enough(offers, wishes)
     offers = _of_one_kind([it for it in offers if it["ready"]] or offers)
     resources, is_reduced = _resources(offers, wishes)

@@ -12,7 +12,6 @@ from .._ends import FINAL
 from .._errors import ApiError, CiroError
 from .._transport import Transport
 
-LEVEL = 8
 # It is also the name of a directory on any system.
 NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 _PAGE = 100
@@ -70,25 +69,13 @@ async def own_runs(transport: Transport, **filters: str) -> AsyncGenerator[Run, 
     query: dict[str, str | int] = {"run": "true", "state": "all", "limit": _PAGE, "consistency": "linearizable"}
     query |= filters | ({"client": client} if client else {})
     while True:
-        page = await _page(transport, query)
+        page = await transport.call("GET", "/jobs", query)
         for job in page["jobs"]:
             if job["client"] == client:
                 yield Run(job)
         if not page["next_cursor"]:
             return
         query["cursor"] = page["next_cursor"]
-
-
-async def _page(transport: Transport, query: dict[str, str | int]) -> Any:
-    try:
-        return await transport.call("GET", "/jobs", query)
-    except ApiError as error:
-        raise (too_old() if error.field == "run" else error) from None
-
-
-def too_old() -> CiroError:
-    hint = "Its operator must upgrade the nodes to version 0.7.0, and raise the feature level."
-    return CiroError("not_available", f"runs need a cluster at feature level {LEVEL}", hint)
 
 
 async def newest(transport: Transport, project: str | None = None, **filters: str) -> Run | None:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from .._errors import ApiError, CiroError
+from .._errors import CiroError
 from .._transport import Transport
 from .screen import counted
 
@@ -13,20 +13,13 @@ Shares = dict[str, Any]
 _UNITS = {"gpus": "GPU", "cpus": "CPU"}
 
 
-async def shares_of(transport: Transport) -> Shares | None:
-    """A node of an earlier version has none."""
-    try:
-        shares: Shares = await transport.call("GET", "/shares")
-    except ApiError as error:
-        if error.code != "unknown_route":
-            raise
-        return None
-    return shares
+async def shares_of(transport: Transport) -> Shares:
+    return dict(await transport.call("GET", "/shares"))
 
 
 async def own_limit(transport: Transport) -> Mapping[str, Any]:
-    shares = await shares_of(transport)
-    return dict(shares["own"]["limit"]) if shares and shares["own"] else {}
+    own = (await shares_of(transport))["own"]
+    return dict(own["limit"]) if own else {}
 
 
 def check_limit(limit: Mapping[str, Any], resources: Mapping[str, Any]) -> None:

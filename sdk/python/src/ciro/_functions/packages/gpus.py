@@ -9,9 +9,6 @@ from ..._errors import CiroError
 from ..._transport import log
 from ..options import FunctionOptions
 
-# The first feature level at which a job can require a CUDA version.
-LEVEL = 6
-
 
 class Torch(TypedDict):
     """The PyTorch among a function's packages."""
