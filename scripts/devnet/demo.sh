@@ -71,8 +71,6 @@ demo_files() { # DIR: what fits inline
 # One job on a large file and one on a directory. The cluster stores their inputs and outputs.
 demo_large_files() {
   local -a run
-  # A network that an older version has made has no such job type.
-  grep -q '^\[jobs.compress\]' "$RUN/worker.toml" || return 0
   demo_nodes
   run=("$(bin ciro-coordinator)" --node "$(IFS=, && printf '%s' "${APIS[*]}")" job run --wait-timeout "$DEMO_SECS")
   ! secured || run+=(--token-file "$RUN/admin.token")
