@@ -118,7 +118,7 @@ export const JOB_COLUMNS = [
   {
     name: "Owed",
     kind: "number.extra",
-    cell: (job) => (job.state === "completed" || job.used_ms != null) && amount(job.owed ?? job.price),
+    cell: (job) => (job.state === "completed" || job.used_ms != null) && amount(job.owed),
   },
   {
     name: "Time",
