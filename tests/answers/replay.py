@@ -1,4 +1,4 @@
-"""Replays what the nodes of each release have answered, and compares what the command line prints.
+"""Replays what a node of the oldest supported release has answered, and compares what the command line prints.
 
 replay.py check PROGRAM                 PROGRAM must print what is recorded
 replay.py record VERSION NODES PROGRAM  records the answers of the programs in the directory NODES
@@ -94,6 +94,9 @@ class Node(http.server.BaseHTTPRequestHandler):
             status, media, text = recorded[-1]
         elif recorded:
             status, media, text = recorded.pop(0) if len(recorded) > 1 else recorded[0]
+        elif self.path.startswith("/jobs/keyed"):
+            # One of the keys depends on the absolute path of a file, which differs in each run.
+            status, media, text = 200, "application/json", json.dumps({"ids": [], "all_ids": [], "removed_ids": []})
         else:
             status, media, text = 404, "application/json", json.dumps({"detail": f"not recorded: {request}"})
         with contextlib.suppress(ConnectionError):
