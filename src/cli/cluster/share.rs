@@ -70,10 +70,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Private => (visibility(false), |_| show_visibility(false)),
     };
     let client = remote.client()?;
-    let answer = client.call(&call).await.map_err(|failure| match failure.has_code("unknown_route") {
-        true => failure.hint("shares need nodes of version 0.7.0"),
-        false => failure,
-    })?;
+    let answer = client.call(&call).await?;
     warn_if_limits_can_be_avoided(&Typed::of(answer.body.clone())?.body, &client).await;
     if remote.json { output::json(&answer.body) } else { show(answer.body) }
 }
@@ -90,7 +87,7 @@ pub fn visibility(is_public: bool) -> Call {
     Call::post("/shares/visibility").body(json!({ "public": is_public })).idempotent()
 }
 
-/// The shares, for a command that works without them. Nodes of earlier versions have none.
+/// The shares, for a command that works without them.
 pub async fn fetch(client: &Client) -> Option<SharesBody> {
     Some(client.read(&Call::get("/shares")).await.ok()?.body)
 }

@@ -21,7 +21,7 @@ const FILE: &str = "ciro-coordinator/login";
 pub struct Login {
     pub url: String,
     pub token: Secret,
-    /// The URLs after the first. Earlier versions ignore them.
+    /// The URLs after the first.
     #[serde(default)]
     other_urls: Vec<String>,
     /// What the login has learned, and the file for that.

@@ -26,7 +26,7 @@ struct Lines {
 }
 
 impl AwaitedEnd {
-    /// Older nodes ignore the preference, and a refusal has one line.
+    /// A refusal has only one line.
     pub(crate) fn is_in(response: &reqwest::Response) -> bool {
         response.headers().get(reqwest::header::CONTENT_TYPE).is_some_and(|media| media == "application/x-ndjson")
     }

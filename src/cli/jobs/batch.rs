@@ -24,8 +24,10 @@ use crate::terminal::output::say;
 /// Names that one message lists.
 const NAMED_MAX: usize = 20;
 
-/// The lists of a tag. `None` below feature level 7.
-pub(crate) struct Lists(Option<Vec<ListBody>>);
+/// The lists of a tag: one for each client that has updated it.
+pub(crate) struct Lists {
+    all: Vec<ListBody>,
+}
 
 pub(crate) struct Batch {
     tag: String,
@@ -38,16 +40,13 @@ pub(crate) struct Batch {
 
 impl Lists {
     pub async fn of(client: &Client, tag: &str) -> Result<Self, Failure> {
-        let call = fresh("/batches").query("tag", tag).final_on("operation_not_available");
-        match client.read_whole::<batches::Lists>(&call).await {
-            Err(old) if old.has_code("unknown_route") || old.has_code("operation_not_available") => Ok(Self(None)),
-            answer => Ok(Self(Some(answer?.batches))),
-        }
+        let lists: batches::Lists = client.read_whole(&fresh("/batches").query("tag", tag)).await?;
+        Ok(Self { all: lists.batches })
     }
 
     /// Fails if members may only be out of reach, so that an update does not pay for them again.
     pub async fn ensure_no_lost_segment(&self, client: &Client) -> Result<(), Failure> {
-        let Some(list) = self.all().iter().find(|list| list.is_own && list.missing > 0) else { return Ok(()) };
+        let Some(list) = self.all.iter().find(|list| list.is_own && list.missing > 0) else { return Ok(()) };
         if !coverage::fetch(client).await?.has_lost_segment {
             return Ok(());
         }
@@ -59,17 +58,13 @@ impl Lists {
             .hint("ask the operator to repair it. If it is lost for good, use a new --tag"))
     }
 
-    /// The revision of the caller's list, or 0. `None` if the cluster keeps no lists.
-    pub fn revision(&self) -> Option<u64> {
-        self.0.as_ref().map(|lists| lists.iter().find(|list| list.is_own).map_or(0, |list| list.revision))
-    }
-
-    fn all(&self) -> &[ListBody] {
-        self.0.as_deref().unwrap_or_default()
+    /// The revision of the caller's list, or 0.
+    pub fn revision(&self) -> u64 {
+        self.all.iter().find(|list| list.is_own).map_or(0, |list| list.revision)
     }
 
     fn revisions(&self) -> Vec<u64> {
-        self.all().iter().map(|list| list.revision).collect()
+        self.all.iter().map(|list| list.revision).collect()
     }
 }
 
@@ -123,7 +118,7 @@ impl Batch {
 
     /// Whether the tag names no batch at all.
     pub fn is_unknown(&self) -> bool {
-        self.members.is_empty() && self.lists.all().is_empty()
+        self.members.is_empty() && self.lists.all.is_empty()
     }
 
     /// Makes all the checks below.
@@ -137,7 +132,7 @@ impl Batch {
 
     /// Fails if an update has not finished, or a member is outdated.
     pub fn ensure_current(&self) -> Result<(), Failure> {
-        if let Some(list) = self.lists.all().iter().find(|list| list.is_unfinished) {
+        if let Some(list) = self.lists.all.iter().find(|list| list.is_unfinished) {
             let what = "is unfinished: an update still runs, or has ended early";
             return Err(self.failure(list, what, "wait for that update, or repeat it"));
         }
@@ -158,7 +153,7 @@ impl Batch {
 
     /// Fails if retention has removed a member.
     pub fn ensure_complete(&self) -> Result<(), Failure> {
-        if let Some(list) = self.lists.all().iter().find(|list| list.missing > 0) {
+        if let Some(list) = self.lists.all.iter().find(|list| list.missing > 0) {
             let names = first_names(&list.missing_names, list.missing);
             let names = if list.missing_names.is_empty() { String::new() } else { format!(": {names}") };
             let what =
@@ -176,7 +171,7 @@ impl Batch {
         self.outdated(|_| true).inspect(|sentence| say(&format!("warning: {sentence}")));
         // The cluster knows only the members that an update has chosen, and none that have joined after it.
         let are_chosen = self.members.iter().all(|job| chosen_name(job).is_some());
-        let may_lack = |before: &String| !are_chosen || self.lists.all().iter().any(|list| list.updated_at < *before);
+        let may_lack = |before: &String| !are_chosen || self.lists.all.iter().any(|list| list.updated_at < *before);
         if let Some(before) = coverage::fetch(client).await.ok().and_then(|it| it.on_nodes_since).filter(may_lack) {
             say(&format!(
                 "warning: jobs that ended before {before} may have been removed, and are then missing from the batch \
@@ -199,7 +194,7 @@ impl Batch {
 
     /// The names that only former members had, or that members had before an update.
     pub fn former_names(&self) -> BTreeSet<&str> {
-        let listed = self.lists.all().iter().flat_map(|list| &list.former_names).map(String::as_str);
+        let listed = self.lists.all.iter().flat_map(|list| &list.former_names).map(String::as_str);
         let of_jobs = self.former.iter().chain(&self.members).filter_map(|job| job.name.as_deref());
         let current: BTreeSet<&str> = self.members.iter().filter_map(name_of).collect();
         listed.chain(of_jobs).filter(|name| !current.contains(name)).collect()
@@ -207,7 +202,7 @@ impl Batch {
 
     /// The `stages` of a job that is made from this batch: those of its members, and the batch itself.
     pub fn stages(&self) -> Vec<Value> {
-        let Some(revision) = self.lists.revision() else { return vec![] };
+        let revision = self.lists.revision();
         let entry =
             |job: &Job| Some(Entry { job: job.id.parse().ok()?, name: name_of(job).unwrap_or_default().into() });
         let mut entries: Vec<Entry> = self.members.iter().filter_map(entry).collect();

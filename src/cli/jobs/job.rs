@@ -273,7 +273,7 @@ async fn summary(client: &Client, filters: &Filters, remote: &Remote) -> Result<
     } else if remote.is_for_a_person() {
         return views::summary(&Typed::of(answer)?.body);
     }
-    // A pipe gets the lines and columns of version 0.2.0.
+    // Scripts read a pipe by its lines and columns, so it gets no others than these.
     let mut shown = serde_json::json!({"counts": answer["counts"]});
     for kind in ["failed", "waiting"] {
         for group in answer[kind].as_array_mut().into_iter().flatten().filter_map(|group| group.as_object_mut()) {
@@ -323,13 +323,11 @@ async fn list(client: &Client, args: ListArgs, remote: &Remote) -> Result<(), Fa
         newest_first(&mut jobs);
         jobs
     } else {
-        match pages(client, &call.clone().query("order", "newest"), "jobs", args.limit).await {
-            // A node of an earlier version supports only one order.
-            Err(failure) if failure.has_code("unknown_parameter") => pages(client, &call, "jobs", args.limit).await?,
-            Ok(jobs) if jobs.next_cursor.is_none() && args.filters.may_be_archived() => {
-                with_archived(client, &call, jobs, args.limit).await?
-            }
-            jobs => jobs?,
+        let newest = pages(client, &call.clone().query("order", "newest"), "jobs", args.limit).await?;
+        if newest.next_cursor.is_none() && args.filters.may_be_archived() {
+            with_archived(client, &call, newest, args.limit).await?
+        } else {
+            newest
         }
     };
     show_list(jobs, COLUMNS, remote)

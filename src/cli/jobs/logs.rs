@@ -142,8 +142,8 @@ impl Log<'_> {
     pub async fn show(&self, attempt: Option<u64>) -> Result<(), Failure> {
         if self.merges {
             match self.copy(attempt, "merged").await {
-                // The worker does not know the order, or the node is older.
-                Err(failure) if failure.has_code("no_log") || failure.has_code("invalid_parameter") => {}
+                // The worker does not know the order.
+                Err(failure) if failure.has_code("no_log") => {}
                 copied => return copied,
             }
         }

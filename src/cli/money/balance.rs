@@ -101,11 +101,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 
 async fn change(path: &str, args: Change, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
     let amount = args.amount.resolve("amount", currency::fetch(nodes).await?.as_ref())?;
-    let mut body = json!({"client": args.client, "amount": amount.to_string()});
-    // Nodes of earlier versions refuse this field.
-    if let Some(note) = args.note {
-        body["note"] = note.into();
-    }
+    let body = json!({"client": args.client, "amount": amount.to_string(), "note": args.note});
     let send = async |call: &Call| show(nodes, call, remote).await;
     let shown = super::entry_key::send_once(Call::post(path).body(body), args.idempotency_key, send).await;
     match shown {

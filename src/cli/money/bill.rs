@@ -90,9 +90,9 @@ pub(crate) async fn checks_of(jobs: &[Job], client: &Client, list: (&str, &str))
     Ok(checks)
 }
 
-/// Nodes of version 0.2.0 have no `owed`. There, a completed job owes its price.
+/// `None` until the job has ended.
 fn owed(job: &JobBody) -> Option<Price> {
-    amount(&job.owed).or_else(|| amount(&job.price).filter(|_| job.state == JobState::Completed))
+    amount(&job.owed)
 }
 
 /// The amount that a job owes, if it has a bill.
@@ -123,7 +123,6 @@ mod tests {
             (json!({"state": "cancelled", "price": "3600", "owed": "0"}), json!("0")),
             (json!({"state": "failed", "price": null, "owed": "9"}), json!("9")),
             (json!({"state": "failed", "price": null, "owed": "0"}), json!(null)),
-            (json!({"state": "completed", "price": "7"}), json!("7")),
         ];
         for (job, shown) in jobs {
             assert_eq!(json!(shown_price(&Job::of(job.clone()).unwrap())), shown, "{job}");

@@ -42,7 +42,7 @@ pub async fn run(client: &Client, selection: &Selection, by_worker: bool, remote
         shown["complete_since"] = time.into();
     }
     if by_worker {
-        shown["workers"] = json!(bill_by_worker::rows(&all, client).await?);
+        shown["workers"] = json!(bill_by_worker::rows(&all));
     }
     match shown["workers"].as_array() {
         _ if remote.json => output::json(&shown),

@@ -6,12 +6,8 @@ use crate::connection::client::{Call, Client};
 use crate::error::Failure;
 use crate::terminal::output::say;
 
-/// Nodes of version 0.4.0 and older do not tell.
 pub(crate) async fn fetch(client: &Client) -> Result<Coverage, Failure> {
-    match client.read(&Call::get("/history/coverage")).await {
-        Err(failure) if failure.has_code("unknown_route") => Ok(Coverage::default()),
-        answer => Ok(answer?.body),
-    }
+    Ok(client.read(&Call::get("/history/coverage")).await?.body)
 }
 
 pub(crate) fn warn_of_removed_jobs(before: &str) {

@@ -46,11 +46,6 @@ pub(super) async fn run(args: Args, nodes: &Client, remote: &Remote) -> Result<(
         Some(unit) => output::line(&format!("the plain amount 1 now means {}", unit.unrounded(1)))?,
         None => output::line("the cluster has no unit")?,
     }
-    if is_relabelled {
-        say(
-            "warning: if the decimals have changed, restart the workers of version 0.5.0, which may still bid with the old ones",
-        );
-    }
     Ok(())
 }
 

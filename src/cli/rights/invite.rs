@@ -99,7 +99,6 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Nodes of earlier versions refuse these fields.
 async fn add_budget(args: &Args, body: &mut Value, client: &Client) -> Result<(), Failure> {
     if !args.prepaid && args.credit.is_none() {
         return Ok(());

@@ -121,15 +121,8 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
         Command::Create(args) => {
             let mut body = json!({
                 "name": args.name, "rights": args.can, "client": args.client, "accounts": args.charge,
-                "rate": args.rate, "ttl_secs": args.expires,
+                "rate": args.rate, "ttl_secs": args.expires, "only_trusted": args.only_trusted, "prepaid": args.prepaid,
             });
-            // Nodes of earlier versions refuse these fields.
-            if args.only_trusted {
-                body["only_trusted"] = true.into();
-            }
-            if args.prepaid {
-                body["prepaid"] = true.into();
-            }
             if let Some(amount) = &args.max_price {
                 body["max_price"] = currency::units("--max-price", amount, &client).await?.into();
             }

@@ -10,8 +10,7 @@ use crate::Remote;
 use crate::connection::client::{Call, Client, fresh, segment};
 use crate::connection::pages::pages;
 use crate::connection::typed::Typed;
-use crate::error::printable;
-use crate::error::{Failure, Kind};
+use crate::error::{Failure, printable};
 use crate::terminal::output::{self, say};
 
 const COLUMNS: &[(&str, &str)] = &[("revoked token", "id"), ("name", "name"), ("rights", "rights")];
@@ -50,7 +49,6 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     confirm_dismissal(&client, &workers_of(&lines, name), args.yes).await?;
     let call = Call::delete(format!("/invitations/{}", segment(name)));
     client.call(&call.query_if("admins", takes_admins.then_some(true))).await?;
-    check_revoked(&client, name).await?;
     if remote.json {
         output::json(&serde_json::json!({ "revoked_tokens": own }))?;
     } else if !own.is_empty() {
@@ -130,18 +128,4 @@ fn confirm_admins(tokens: &[Typed<TokenBody>], is_confirmed: bool) -> Result<boo
         return Ok(true);
     }
     Err(Failure::usage(format!("{finding}. Nothing was changed")).hint("add --yes to revoke them too"))
-}
-
-/// A node of version 0.5.0 revokes only the tokens that invitations gave.
-async fn check_revoked(client: &Client, name: &str) -> Result<(), Failure> {
-    let tokens = match unrevoked(client).await {
-        Err(failure) if failure.has_code("token_revoked") => return Ok(()),
-        tokens => tokens?,
-    };
-    let left = Vec::from_iter(tokens.iter().filter(|token| token.client == name).map(|token| printable(&token.id)));
-    if left.is_empty() {
-        return Ok(());
-    }
-    let message = format!("the invitations are revoked, but {name} still has these tokens: {}", left.join(", "));
-    Err(Failure::new(Kind::Failed, message).hint("end each with `token revoke ID`"))
 }

@@ -13,7 +13,7 @@ use ciro_domain::Digest;
 
 use super::files::Source;
 use crate::connection::client::{Client, fresh};
-use crate::error::{Failure, Kind};
+use crate::error::Failure;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Spelling {
@@ -108,13 +108,9 @@ impl Keys {
     }
 }
 
-/// Nodes of early versions do not tell.
 async fn job_with(key: &str, client: &Client) -> Result<Option<String>, Failure> {
-    match client.call(&fresh("/jobs/keyed").query("key", key)).await {
-        Ok(answer) => Ok(answer.body["ids"][0].as_str().map(str::to_owned)),
-        Err(failure) if failure.kind == Kind::Refused => Ok(None),
-        Err(failure) => Err(failure),
-    }
+    let found = client.call(&fresh("/jobs/keyed").query("key", key)).await?.body;
+    Ok(found["ids"][0].as_str().map(str::to_owned))
 }
 
 /// The input with this job's parent, or else with its name. Of several files with that name, the oldest counts.

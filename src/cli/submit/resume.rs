@@ -1,6 +1,6 @@
 //! The options for checkpoints, and the submission that continues an earlier job.
 //!
-//! The node says what the earlier job's submission was. Only for nodes before 0.4.0 is it put together here.
+//! The node says what the earlier job's submission was.
 
 use std::time::Duration;
 
@@ -17,31 +17,8 @@ use crate::error::Failure;
 use crate::jobs::saved;
 use crate::terminal::output::say;
 
-/// The fields that a node before 0.4.0 shows in a job as a submission has them. New options do not belong here.
-const SHOWN_AS_SUBMITTED: [&str; 17] = [
-    "files",
-    "type",
-    "name",
-    "priority",
-    "max_price",
-    "timeout_secs",
-    "env",
-    "resources",
-    "retry",
-    "policy",
-    "tags",
-    "shared",
-    "client_address",
-    "price_escalation",
-    "disconnect_grace_secs",
-    "weights",
-    "input_of",
-];
-
 /// The usual time from a cancel until the last checkpoint is stored. A large one takes longer, and is warned of.
 const LAST_SAVE: Duration = Duration::from_secs(12);
-
-const REPEAT_COMMAND: &str = "repeat its whole command, and add --resume-from";
 
 #[derive(Debug, Default, clap::Args)]
 #[group(id = "resume")]
@@ -161,28 +138,11 @@ impl Earlier {
 
 async fn submission_of(client: &Client, id: &str, job: &Job) -> Result<Map<String, Value>, Failure> {
     if job.kept_by == "history" {
-        return Err(lacks("left the nodes, and the history does not keep all its options", REPEAT_COMMAND));
+        let hint = "repeat its whole command, and add --resume-from";
+        return Err(lacks("left the nodes, and the history does not keep all its options", hint));
     }
-    match client.call(&fresh(&format!("{}/submission", job_path(id)))).await {
-        Err(refused) if refused.has_code("unknown_route") => submission_on_older_node(job),
-        answer => Ok(answer?.body.as_object().cloned().unwrap_or_default()),
-    }
-}
-
-fn submission_on_older_node(job: &Job) -> Result<Map<String, Value>, Failure> {
-    if job.files.iter().flatten().any(|file| file.output_of.is_some()) {
-        return Err(lacks("outputs of other jobs among its files", REPEAT_COMMAND));
-    }
-    let mut spec: Map<_, _> =
-        SHOWN_AS_SUBMITTED.iter().map(|field| ((*field).to_owned(), job.raw[field].clone())).collect();
-    spec.extend(job.raw["container"].as_object().cloned().unwrap_or_default());
-    spec.insert("settlement".to_owned(), json!(job.settlement.policy));
-    spec.insert("requirements".to_owned(), without_defaults(&job.raw["requirements"]));
-    if job.input.uri.is_some() && job.input_of.is_none() {
-        spec.insert("input".to_owned(), json!(job.input));
-    }
-    spec.retain(|_, value| !value.is_null());
-    Ok(spec)
+    let answer = client.call(&fresh(&format!("{}/submission", job_path(id)))).await?;
+    Ok(answer.body.as_object().cloned().unwrap_or_default())
 }
 
 /// A job's checkpoint as the `resume_from` of a submission.
@@ -210,25 +170,6 @@ mod tests {
         let mut spec = earlier.options(false);
         earlier.add_input(&mut spec, false)?;
         Ok(spec.into())
-    }
-
-    #[test]
-    fn on_an_older_node_the_options_come_from_the_job() {
-        let mut job = json!({
-            "type": "train", "state": "failed", "weights": {"time": 3}, "max_price": null, "input_of": "parent",
-            "input": {"uri": "ciro:output", "size": 5}, "container": {"image": "python", "workdir": null},
-            "requirements": {"min_cpu_cores": 0, "min_ram_gb": 2}, "settlement": {"policy": "none"},
-        });
-        let expected = json!({
-            "type": "train", "weights": {"time": 3}, "input_of": "parent", "image": "python",
-            "requirements": {"min_ram_gb": 2}, "settlement": "none",
-        });
-        assert_eq!(
-            resumed(job.clone(), submission_on_older_node(&Job::of(job.clone()).unwrap()).unwrap()).unwrap(),
-            expected
-        );
-        job["files"] = json!([{"name": "part", "output_of": "parent"}]);
-        assert_eq!(submission_on_older_node(&Job::of(job).unwrap()).unwrap_err().code(), 2);
     }
 
     #[test]

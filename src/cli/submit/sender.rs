@@ -31,7 +31,6 @@ pub struct Sender<'a> {
     attachments: &'a [Content],
     is_single: bool,
     payload_max: Cell<u64>,
-    takes_labels: Cell<bool>,
     uploads: Semaphore,
     /// Only for a single job whose command waits for it.
     pub awaited: Option<&'a AwaitedEnd>,
@@ -56,9 +55,9 @@ impl<'a> Sender<'a> {
         attachments: &'a [Content],
         is_single: bool,
     ) -> Self {
-        let (payload_max, takes_labels, uploads) =
-            (Cell::new(PAYLOAD_MAX), Cell::new(true), Semaphore::new(UPLOADS_MAX));
-        Self { client, spec, module, attachments, is_single, payload_max, takes_labels, uploads, awaited: None }
+        let payload_max = Cell::new(PAYLOAD_MAX);
+        let uploads = Semaphore::new(UPLOADS_MAX);
+        Self { client, spec, module, attachments, is_single, payload_max, uploads, awaited: None }
     }
 
     /// Returns the job. An input is read only now, so only those of active submissions are in memory.
@@ -143,12 +142,12 @@ impl<'a> Sender<'a> {
         }
     }
 
-    async fn post_labelled(&self, item: &Item, body: Value) -> Result<Job, Failure> {
-        let post = async |body| {
-            let call = Call::post("/jobs").body(body).key(&item.key).awaiting(self.awaited);
-            Ok(self.client.call_from(item.turn, &call).await?.body)
-        };
-        Job::of(post_labelled(post, body, item.label.clone(), &self.takes_labels).await?)
+    async fn post_labelled(&self, item: &Item, mut body: Value) -> Result<Job, Failure> {
+        if let Some(label) = &item.label {
+            body["name"] = label.as_str().into();
+        }
+        let call = Call::post("/jobs").body(body).key(&item.key).awaiting(self.awaited);
+        Job::of(self.client.call_from(item.turn, &call).await?.body)
     }
 }
 
@@ -156,22 +155,4 @@ pub(super) fn with_payload(spec: &Map<String, Value>, bytes: &[u8]) -> Value {
     let mut body = spec.clone();
     super::replace_input(&mut body, "payload", BASE64.encode(bytes).into());
     body.into()
-}
-
-/// Posts a job with its label. A cluster below feature level 3 refuses that, and gets this job and later ones without.
-async fn post_labelled(
-    post: impl AsyncFn(Value) -> Result<Value, Failure>,
-    body: Value,
-    label: Option<String>,
-    takes_labels: &Cell<bool>,
-) -> Result<Value, Failure> {
-    let Some(label) = label.filter(|_| takes_labels.get()) else { return post(body).await };
-    let mut labelled = body.clone();
-    labelled["name"] = label.into();
-    match post(labelled).await {
-        Err(refused) if refused.has_code("unknown_field") || refused.has_code("not_available") => {
-            post(body).await.inspect(|_| takes_labels.set(false))
-        }
-        posted => posted,
-    }
 }

@@ -208,14 +208,9 @@ pub fn job_types(worker: &WorkerBody) -> Option<String> {
     text(&Vec::from_iter(worker.capabilities.job_types.iter().map(marked)).join(", "))
 }
 
-/// Nodes of earlier versions tell only which GPUs are not reserved.
-fn free_gpus(worker: &WorkerBody) -> Option<u32> {
-    worker.free_gpus.or(worker.free.as_ref().map(|free| free.gpus))
-}
-
 /// The free resources in one cell.
 pub fn free(worker: &WorkerBody) -> Option<String> {
-    let (free, free_gpus) = (worker.free.as_ref()?, free_gpus(worker)?);
+    let (free, free_gpus) = (worker.free.as_ref()?, worker.free_gpus?);
     let gpus = match worker.capabilities.gpu_count {
         0 => String::new(),
         all => format!(", {free_gpus}/{all} GPUs{}", if worker.trusted { "" } else { " (claimed)" }),
@@ -227,7 +222,7 @@ pub fn workers(workers: &[Typed<WorkerBody>]) -> Result<(), Failure> {
     let row = |it: &Typed<WorkerBody>| {
         let (id, reputation) = (Some(short_id(&it.id)), Some(it.reputation.to_string()));
         let (name, state, trust) = (maybe(&it.name), text(&it.state), text(trust(it)));
-        let free_gpus = gpus(it).and(free_gpus(it)).map(|count| count.to_string());
+        let free_gpus = gpus(it).and(it.free_gpus).map(|count| count.to_string());
         [id, name, state, trust, slots(it), free_gpus, gpus(it), job_types(it), reputation, free(it)]
     };
     let headings = ["id", "name", "state", "trust", "jobs", "free GPUs", "GPUs", "types", "reputation", "free"];

@@ -169,7 +169,7 @@ fn commands_about_access_send_the_right_requests() {
             "POST /tokens",
             json!({
                 "name": "ci", "rights": ["submit", "read"], "client": null, "accounts": ["0x1", "0x2"], "rate": 5,
-                "ttl_secs": 7_776_000,
+                "ttl_secs": 7_776_000, "only_trusted": false, "prepaid": false,
             }),
         ),
         ("token rotate a/b", "POST /tokens/a%2Fb/rotate", json!({ "grace_secs": 86_400 })),
@@ -181,7 +181,7 @@ fn commands_about_access_send_the_right_requests() {
         ("access kafka --charge none", "POST /access/kafka", json!({ "spend": true, "accounts": [] })),
         ("worker admission", "GET /admission", json!(null)),
         ("worker admission closed", "POST /admission", json!({ "closed": true })),
-        ("worker invite --valid 2h", "POST /admission/invitations", json!({ "ttl_secs": 7_200 })),
+        ("worker invite --expires 2h", "POST /admission/invitations", json!({ "ttl_secs": 7_200 })),
         ("worker admit w", "POST /admission/workers/w", json!(null)),
         ("worker dismiss attic", "DELETE /admission/workers/w", json!(null)),
         ("audit", "GET /audit?consistency=linearizable&limit=1000", json!(null)),

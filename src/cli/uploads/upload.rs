@@ -132,14 +132,7 @@ impl Content {
     /// Where the upload continues. `None`: the file is stored.
     async fn offset(&self, client: &Client) -> Result<Option<u64>, Failure> {
         let call = Call::post(format!("{}/upload", path(self.id.sha256))).query("size", self.id.size);
-        let answer = client.call(&call.idempotent().final_on("files_full")).await.map_err(|failure| {
-            match failure.has_code("unknown_route") {
-                true => Failure::new(Kind::Refused, "this node is too old to store files")
-                    .with_code("not_available")
-                    .hint("put the file on a server from which workers can download it, and use --input-uri"),
-                false => failure,
-            }
-        })?;
+        let answer = client.call(&call.idempotent().final_on("files_full")).await?;
         Ok(offset_in(&answer.body))
     }
 

@@ -65,7 +65,7 @@ pub(super) fn set_paused(args: &Args, is_paused: bool) -> Result<(), Failure> {
 
 pub(super) fn reload(args: &Args) -> Result<(), Failure> {
     let data_dir = places::data_dir(args)?;
-    let status = send_new(&data_dir, Order::Reload)?.ok_or_else(|| not_running(&data_dir))?;
+    let status = send(&data_dir, Order::Reload)?.ok_or_else(|| not_running(&data_dir))?;
     let Some(Outcome::Reloaded(reloaded)) = status.outcome else { return Err(not_running(&data_dir)) };
     let refused = |why: String| Failure::usage(printable(&why)).hint("the worker keeps its prices and hours");
     let need_restart = reloaded.map_err(refused)?;
@@ -78,7 +78,7 @@ pub(super) fn reload(args: &Args) -> Result<(), Failure> {
 
 pub(super) fn clear_cache(args: &Args) -> Result<(), Failure> {
     let data_dir = worker_directory(args)?;
-    if let Some(status) = send_new(&data_dir, Order::ClearCache)? {
+    if let Some(status) = send(&data_dir, Order::ClearCache)? {
         let usage = status.disk.ok_or_else(|| Failure::new(Kind::Failed, "the worker has not reached its cluster yet"));
         return output::line(&format!(
             "cleared; {}",
@@ -88,16 +88,6 @@ pub(super) fn clear_cache(args: &Args) -> Result<(), Failure> {
     let cleared = tokio::runtime::Runtime::new()?.block_on(ciro_worker::clear_caches(&data_dir));
     cleared.map_err(|error| Failure::because("clear the caches", &error))?;
     output::line("cleared the cached files; outputs and images go only while the worker runs")
-}
-
-/// A worker of an earlier version closes the connection at an order that it does not know.
-pub(super) fn send_new(data_dir: &Path, order: Order) -> Result<Option<Status>, Failure> {
-    match send(data_dir, order)? {
-        None if control::is_running(data_dir) => {
-            Err(Failure::new(Kind::Failed, "the running worker is too old for this command").hint("restart it"))
-        }
-        answer => Ok(answer),
-    }
 }
 
 pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use ciro_worker::config::args::Args;
 use ciro_worker::owner::control::Order;
 use ciro_worker::owner::status::{RunningJob, Status};
 
-use super::control::{POLL_INTERVAL, send, send_new, store_pause, unsaved_between};
+use super::control::{POLL_INTERVAL, send, store_pause, unsaved_between};
 use crate::error::{Failure, Kind, printable};
 use crate::terminal::output::{self, counted, duration, say};
 
@@ -19,12 +19,12 @@ const LISTED_MAX: usize = 10;
 /// With `takes_all`, the jobs without checkpoints are handed back too.
 pub(super) fn run(args: &Args, takes_all: bool) -> Result<(), Failure> {
     let data_dir = store_pause(args, true)?;
-    let first = send_new(&data_dir, Order::HandBack)?.unwrap_or_default();
+    let first = send(&data_dir, Order::HandBack)?.unwrap_or_default();
     let (saving, others): (Vec<&RunningJob>, Vec<&RunningJob>) = first.running.iter().partition(|job| job.saves);
     announce_saves(&saving);
     if takes_all {
         announce_losses(&others);
-        send_new(&data_dir, Order::HandBackAll)?;
+        send(&data_dir, Order::HandBackAll)?;
     }
     let Some(last) = until_handed_back(&data_dir, takes_all)? else {
         return output::line("paused; the worker is not running, and this holds for its next start");

@@ -87,7 +87,7 @@ fn move_one(args: &Args, config: &Path, addresses: &Addresses) -> Result<(), Fai
     rewrite(config, &new).map_err(|error| cannot("write", config, &error))?;
     let learned = data_dir.join(LEARNED_FILE);
     files::remove(&learned).map_err(|error| cannot("remove", &learned, &error))?;
-    if control::send_new(&data_dir, Order::Move)?.is_none() {
+    if control::send(&data_dir, Order::Move)?.is_none() {
         say("The worker is not running. It uses the new addresses at its next start.");
         return Ok(());
     }

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 
-use ciro_base::clock;
 use ciro_domain::Digest;
 
 use super::members::Members;
@@ -24,10 +23,9 @@ pub(super) struct Keys<'a> {
 
 impl<'a> Keys<'a> {
     pub fn new(members: &'a Members<'a>, sender: &'a Sender<'a>) -> Self {
-        let revision = members.revision.map_or_else(|| clock::uuid().to_string(), |revision| revision.to_string());
         let seen = members.jobs.iter().map(|job| job.id.as_str()).collect();
         let client = members.own.as_deref().unwrap_or_default();
-        Self { sender, base: format!("update{client}\n{}\n{revision}", members.tag), seen }
+        Self { sender, base: format!("update{client}\n{}\n{}", members.tag, members.revision), seen }
     }
 
     pub async fn send(&self, item: &Item) -> Result<Job, Failure> {

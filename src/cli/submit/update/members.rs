@@ -1,6 +1,4 @@
 //! The client's jobs with the tag of an update, and the requests that change which of them are members.
-//!
-//! Below feature level 7 the cluster keeps no lists. There a job that leaves is marked as replaced, for all its tags.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +13,7 @@ use crate::jobs::batch::Lists;
 use crate::jobs::job_list::{Fields, filtered};
 use crate::terminal::output::say;
 
-/// Jobs that one request replaces or cancels.
+/// Jobs that one request cancels.
 const JOBS_MAX: usize = 1_000;
 
 pub(super) struct Members<'a> {
@@ -23,8 +21,8 @@ pub(super) struct Members<'a> {
     pub tag: &'a str,
     /// The name of the client.
     pub own: Option<String>,
-    /// `None` below feature level 7.
-    pub revision: Option<u64>,
+    /// Of the client's list; 0 before its first update.
+    pub revision: u64,
     /// The present members, and the former ones that can return; the oldest first.
     pub jobs: Vec<Job>,
 }
@@ -37,18 +35,7 @@ impl<'a> Members<'a> {
         let revision = lists.revision();
         let own = client.read::<Me>(&Call::get("/access/me")).await?.body.client;
         let members = Self { client, tag, own, revision, jobs: vec![] };
-        if revision.is_none() {
-            // An older cluster says so here, before any job runs.
-            members
-                .change("/jobs/replace", &[])
-                .await
-                .map_err(|failure| failure.hint("--update needs feature level 6"))?;
-            say(
-                "warning: below feature level 7, a job that leaves the batch also leaves its other tags, and never returns",
-            );
-        }
-        let mut jobs = members.own_jobs("all", fields).await?;
-        jobs.retain(|job| revision.is_some() || job.replaced != Some(true));
+        let jobs = members.own_jobs("all", fields).await?;
         Ok(Self { jobs, ..members })
     }
 
@@ -66,20 +53,12 @@ impl<'a> Members<'a> {
 
     /// Tells readers that jobs with these names are about to be submitted.
     pub async fn open(&self, names: impl Iterator<Item = &str>) -> Result<(), Failure> {
-        if self.revision.is_none() {
-            return Ok(());
-        }
         let lengths: Vec<usize> = names.map(str::len).collect();
         self.post("/batches/open", json!({"members": lengths.len(), "name_bytes": lengths.iter().sum::<usize>()})).await
     }
 
     /// `chosen` has the id and the name of each member.
     pub async fn set(&self, chosen: &[(String, String)], stages: Option<&Value>) -> Result<(), Failure> {
-        if self.revision.is_none() {
-            let ids: BTreeSet<&str> = chosen.iter().map(|(id, _)| &**id).collect();
-            let others = self.jobs.iter().map(Job::id).filter(|id| !ids.contains(&**id));
-            return self.change("/jobs/replace", &others.collect::<Vec<_>>()).await;
-        }
         let names: BTreeSet<&str> = chosen.iter().map(|(_, name)| &**name).collect();
         let former: BTreeSet<&str> = self.jobs.iter().filter_map(|job| job.name.as_deref()).collect();
         let body = json!({
@@ -105,7 +84,10 @@ impl<'a> Members<'a> {
                 crate::jobs::batch::first_names(&running, running.len())
             ));
         }
-        if cancelled.is_empty() { Ok(()) } else { self.change("/jobs/cancel", &cancelled).await }
+        for ids in cancelled.chunks(JOBS_MAX) {
+            self.client.call(&Call::post("/jobs/cancel").body(json!({"ids": ids})).idempotent()).await?;
+        }
+        Ok(())
     }
 
     async fn is_in_other_batch(&self, job: &Job) -> Result<bool, Failure> {
@@ -114,13 +96,5 @@ impl<'a> Members<'a> {
 
     async fn post(&self, path: &str, body: Value) -> Result<(), Failure> {
         self.client.call(&Call::post(path).query("tag", self.tag).body(body).idempotent()).await.map(drop)
-    }
-
-    /// Sends at least one request.
-    async fn change(&self, path: &str, ids: &[String]) -> Result<(), Failure> {
-        for ids in ids.chunks(JOBS_MAX).chain(ids.is_empty().then_some(ids)) {
-            self.client.call(&Call::post(path).body(json!({"ids": ids})).idempotent()).await?;
-        }
-        Ok(())
     }
 }

@@ -102,17 +102,12 @@ pub(super) async fn choose(
     Ok(())
 }
 
-/// Without lists, a member has the name of its job, so the whole names must be equal.
 async fn group<'a>(
     inputs: &[Input],
     members: &'a Members<'_>,
     sender: &Sender<'_>,
     client: &Client,
 ) -> Result<Vec<Alike<'a>>, Failure> {
-    let file_name = |name: &str| match name.rsplit_once('/') {
-        Some((_, last)) if members.revision.is_some() => last.to_owned(),
-        _ => name.to_owned(),
-    };
     let mut groups = Groups::new();
     for job in members.jobs.iter().filter(|job| is_usable(job)) {
         let name = file_name(job.name.as_deref().unwrap_or_default());
@@ -168,6 +163,11 @@ async fn earlier_parent(
     Ok(None)
 }
 
+/// The last part of an input's name.
+fn file_name(name: &str) -> String {
+    name.rsplit_once('/').map_or(name, |(_, last)| last).to_owned()
+}
+
 /// The parent or the digest of the input of a job.
 fn content_of(job: &Job) -> String {
     job.input_of.as_ref().unwrap_or(&job.input.sha256).clone()
@@ -180,9 +180,7 @@ async fn fits(job: &Job, submission: &Value, client: &Client) -> Result<bool, Fa
         Err(removed) if removed.has_code("unknown_job") => return Ok(false),
         answer => answer?,
     };
-    // Nodes of version 0.5.0 tell only whether everything is equal.
-    let of_output = answer.same_output.filter(|fits| *fits || job.state == JobState::Completed);
-    Ok(of_output.unwrap_or(answer.same))
+    Ok(answer.same_output == Some(true) || (answer.same && job.state != JobState::Completed))
 }
 
 /// An input prefers a job with its whole name. Then it prefers a completed job, a member, and a newer job.
