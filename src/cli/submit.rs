@@ -120,10 +120,10 @@ pub struct JobArgs {
     #[arg(long, value_name = "TIME")]
     deadline: Option<String>,
     /// Maximum duration of one attempt, such as 90s or 2h
-    #[arg(long = "timeout", alias = "timeout-secs", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
+    #[arg(long = "timeout", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     timeout_secs: Option<u64>,
     /// How long a run waits for its worker if that goes offline. By default this grows with the run's age
-    #[arg(long = "disconnect-grace", alias = "disconnect-grace-secs", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
+    #[arg(long = "disconnect-grace", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
     disconnect_grace_secs: Option<u64>,
     /// Number of attempts before the job fails. With --metered or --save-every, a timeout ends it at once, as does an
     /// error of its program after the first 30 s

@@ -425,7 +425,7 @@ fn kafka_commands_send_the_right_requests() {
         (&["status"], &["GET /kafka/status"]),
         (&["stats"], &["GET /kafka/stats"]),
         (&["dlq", "list", "--limit", "7"], &["GET /kafka/dead-letter-queue?consistency=linearizable&limit=7"]),
-        (&["dlq", "show", "4711"], &["GET /kafka/dead-letter-queue/4711?consistency=linearizable"]),
+        (&["dlq", "get", "4711"], &["GET /kafka/dead-letter-queue/4711?consistency=linearizable"]),
         (
             &["dlq", "replay", "1", "2"],
             &["POST /kafka/dead-letter-queue/1/replay", "POST /kafka/dead-letter-queue/2/replay"],

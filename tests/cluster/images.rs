@@ -136,7 +136,7 @@ async fn dockers_client_runs_images_in_the_same_way() {
     let cluster = cluster_with(&podman, &docker, "").await;
     runs_on_local_data(&cluster, &podman, &image);
     is_confined(&cluster, &image);
-    assert_eq!(error(&cluster, &submit(&cluster, &image, &["--timeout-secs", "1"], "sleep 99")).await.0, "timeout");
+    assert_eq!(error(&cluster, &submit(&cluster, &image, &["--timeout", "1"], "sleep 99")).await.0, "timeout");
     assert_eq!(podman.containers(), 0);
 }
 
@@ -218,7 +218,7 @@ async fn no_container_outlives_a_cancel_a_timeout_or_its_worker() {
         // Lost jobs cost reputation, so each round has a worker of its own.
         let worker = cluster.add_worker_with(&config);
         cluster.until_worker_logged(worker, "the container engine is ready").await;
-        let options = ["--timeout-secs", if round % 5 == 1 { "1" } else { "600" }];
+        let options = ["--timeout", if round % 5 == 1 { "1" } else { "600" }];
         let ids = [0; 4].map(|_| submit(&cluster, &image, &options, "exec sleep 600"));
         // With each round, the end comes at another step of the containers' start.
         let started = 1 + round / 5 % 4;

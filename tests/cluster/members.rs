@@ -75,7 +75,7 @@ fn load(cluster: &Cluster, clients: usize) -> (Arc<AtomicBool>, Vec<tokio::task:
 async fn a_cluster_grows_to_five_nodes_and_shrinks_to_three_under_load() {
     let mut cluster = Cluster::start_with_spares(3, 2, 2).await;
     let (stopping, clients) = load(&cluster, 3);
-    let tokens = [cluster.invite(0, &[]), cluster.invite(1, &["--ttl", "5m"])];
+    let tokens = [cluster.invite(0, &[]), cluster.invite(1, &["--expires", "5m"])];
     cluster.join(3, &tokens[0]);
     cluster.join(4, &tokens[1]);
     cluster.voters(0, &[0, 1, 2, 3, 4]).await;
@@ -153,7 +153,7 @@ async fn forged_used_and_expired_invitations_admit_nobody() {
     let said = cluster.refusal(2).await;
     assert!(said.contains("the invitation was used") && said.contains("cluster invite"), "{said}");
 
-    let expired = cluster.invite(0, &["--ttl", "1s"]);
+    let expired = cluster.invite(0, &["--expires", "1s"]);
     tokio::time::sleep(secs(2)).await;
     cluster.client.submit(0, &cluster.client.mark(0.02)).await;
     cluster.join(2, &expired);

@@ -223,7 +223,7 @@ async fn the_command_line_shows_replays_and_drops_invalid_records() {
     let letter = until("a letter", async || list().await.first().cloned()).await;
     assert_eq!((&letter["code"], &letter["offset"]), (&json!("undecodable"), &sent[1]["offset"]), "{letter}");
     let id = letter["id"].as_str().unwrap().to_owned();
-    let whole = answer(&["--node", api, "kafka", "dlq", "show", &id]).await;
+    let whole = answer(&["--node", api, "kafka", "dlq", "get", &id]).await;
     assert_eq!(whole["value"]["text"], "{\"type\": \"sha256\"");
     assert!(whole["headers"].as_array().unwrap().iter().any(|header| header["name"] == "idempotency-key"));
 

@@ -40,7 +40,7 @@ pub enum Command {
         #[arg(long)]
         learner: bool,
         /// How long the invitation is valid: a number and s, m, h or d
-        #[arg(long = "expires", alias = "ttl", value_name = "DURATION", default_value = "1h", value_parser = seconds)]
+        #[arg(long = "expires", value_name = "DURATION", default_value = "1h", value_parser = seconds)]
         ttl: u64,
     },
     /// List invitations, without their tokens

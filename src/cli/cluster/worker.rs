@@ -51,7 +51,7 @@ pub enum Command {
         #[arg(long)]
         by_region: bool,
         /// Only workers that run this job type
-        #[arg(long = "type", short = 't', alias = "job-type", value_name = "TYPE")]
+        #[arg(long = "type", short = 't', value_name = "TYPE")]
         job_type: Option<String>,
         /// Maximum number of workers to show
         #[arg(long, default_value_t = 1_000)]

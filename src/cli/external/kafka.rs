@@ -99,7 +99,7 @@ pub enum Letters {
         limit: usize,
     },
     /// Show a dead letter with its key, value and headers
-    #[command(name = "get", alias = "show")]
+    #[command(name = "get")]
     Show {
         /// The dead letter's id
         id: String,

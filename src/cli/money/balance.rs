@@ -19,7 +19,6 @@ const COLUMNS: &[(&str, &str)] =
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Show what is available, reserved and spent
-    #[command(alias = "get")]
     Show {
         /// By default the client of your token
         client: Option<String>,

@@ -23,7 +23,7 @@ pub struct GenerateArgs {
     /// The file to write; `-` is standard output
     path: PathBuf,
     /// Overwrite an existing file, even if it was changed after this command wrote it
-    #[arg(long = "overwrite", alias = "force")]
+    #[arg(long = "overwrite")]
     force: bool,
 }
 
@@ -50,7 +50,7 @@ pub fn generate(args: &GenerateArgs) -> Result<(), Failure> {
     options.write(true).create(true).truncate(true).create_new(!may_replace);
     let mut file = options.open(&args.path).map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => Failure::new(Kind::Refused, format!("{} already exists", args.path.display()))
-            .hint("to overwrite it, use --force"),
+            .hint("to replace it, use --overwrite"),
         _ => cannot("write", &args.path, &error),
     })?;
     file.write_all(text.as_bytes()).map_err(|error| cannot("write", &args.path, &error))
@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), config::generate(Environment::Staging));
         fs::write(&path, "mine").unwrap();
         let refused = generate(&args(false)).unwrap_err();
-        assert_eq!((refused.code(), refused.hint.as_deref()), (4, Some("to overwrite it, use --force")));
+        assert_eq!((refused.code(), refused.hint.as_deref()), (4, Some("to replace it, use --overwrite")));
         assert_eq!(fs::read_to_string(&path).unwrap(), "mine");
         generate(&args(true)).unwrap();
         assert_ne!(fs::read_to_string(&path).unwrap(), "mine");

@@ -24,7 +24,7 @@ pub enum Command {
     /// Create an invitation: prints a secret with which one worker is admitted
     Invite {
         /// How long the invitation is valid: a number and s, m, h or d
-        #[arg(long = "expires", alias = "valid", value_name = "DURATION", default_value = "1h", value_parser = seconds)]
+        #[arg(long = "expires", value_name = "DURATION", default_value = "1h", value_parser = seconds)]
         valid: u64,
         /// The worker also becomes trusted, in an open cluster too
         #[arg(long)]

@@ -41,7 +41,7 @@ pub enum Command {
     /// List tokens, without their secrets; expired and revoked ones are listed for 30 days
     List,
     /// Show a token, without its secret
-    #[command(name = "get", alias = "show")]
+    #[command(name = "get")]
     Show {
         /// The token's id, as shown by `token list`
         id: String,

@@ -119,8 +119,7 @@ async fn slow_a_registry_over_its_quota_is_asked_once_and_the_present_image_runs
 async fn pause_at_exit(cluster: &Cluster, image: &str, round: usize, with_clients: bool) -> usize {
     let sizes: Vec<usize> = (0..10).map(|job| 1_000_000 + 100_000 * job + 10_000 * round).collect();
     let script = |size| format!("mkfifo go; cat go; head -c {size} /dev/zero");
-    let head =
-        ["job", "submit", "--max-attempts", "1", "--disconnect-grace-secs", "60", "--cpus", "0.1", "--memory", "64m"];
+    let head = ["job", "submit", "--max-attempts", "1", "--disconnect-grace", "60", "--cpus", "0.1", "--memory", "64m"];
     let submit = |size| cluster.cli(0, &[&head[..], &["--image", image, "--", "sh", "-c", &script(size)]].concat());
     let ids: Vec<String> = sizes.iter().map(|size| submit(size).trim().to_owned()).collect();
     let gates: Vec<_> = ids.iter().map(|id| cluster.workers[0].dir.join(format!("data/work/{id}-1/work/go"))).collect();

@@ -19,19 +19,7 @@ async fn every_end_of_a_metered_job_has_the_same_amount_in_receipt_bill_and_earn
     let submit = |line, timeout| {
         cluster.cli(
             0,
-            &[
-                "job",
-                "submit",
-                "--type",
-                "work",
-                "--metered",
-                "--tag",
-                "m",
-                "--payload",
-                line,
-                "--timeout-secs",
-                timeout,
-            ],
+            &["job", "submit", "--type", "work", "--metered", "--tag", "m", "--payload", line, "--timeout", timeout],
         )
     };
     let cancelled = submit("sleep 600", "100");

@@ -132,7 +132,7 @@ pub enum Letters {
         limit: usize,
     },
     /// Show a parked stage with the calldata of its calls
-    #[command(name = "get", alias = "show")]
+    #[command(name = "get")]
     Show {
         /// The parked stage's id
         id: String,
