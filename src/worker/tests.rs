@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
 use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::Bids;
 use ciro_domain::workers::worker::{Capabilities, Location};
 use ciro_domain::{Digest, PeerId, Price};
 use ciro_mesh as mesh;
@@ -455,15 +456,13 @@ async fn simulated_workers_register_and_bid_separately() {
         assert!(matches!(register, Heard::Registered(r) if r.capabilities.as_ref().unwrap().job_types == ["noop"]));
     }
     let mut prices = BTreeSet::new();
-    for round in 1..=20 {
-        leader.announce_until_answered("noop", attempt(round, 1)).await;
-        let bids = leader.hear(|heard| matches!(heard, Heard::Bids(bids) if !bids.bids.is_empty())).await;
-        let Heard::Bids(bids) = bids else { continue };
+    let all_have_bid = |bids: &Bids| {
         assert_eq!(bids.signature.len(), 64);
         assert_ne!(bids.reach, 0);
-        prices.insert(wire::price_from_bytes(&bids.bids[0].price).unwrap());
-    }
-    assert!(prices.len() > 1, "several of them bid: {prices:?}");
+        prices.extend(bids.bids.iter().map(|bid| wire::price_from_bytes(&bid.price).unwrap()));
+        prices.len() == 3
+    };
+    leader.announce_until("noop", attempt(1, 1), all_have_bid).await;
     crowd.stop().await;
 }
 

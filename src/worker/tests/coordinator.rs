@@ -21,10 +21,12 @@ use ciro_domain::{Digest, JobId, PeerId};
 use ciro_mesh::{self as mesh, Gossip, Handle, Identity, Inbox, Lane, Options, Request, Role, Topic};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::time::MissedTickBehavior;
 
 pub use self::checkpoints::SaveTemper;
 
 const DEADLINE: Duration = Duration::from_secs(20);
+const ROUND_PAUSE: Duration = Duration::from_millis(200);
 const ANSWER_LIMIT: Duration = Duration::from_secs(5);
 
 pub type Key = (JobId, u32);
@@ -165,23 +167,29 @@ impl Coordinator {
         }
     }
 
-    /// Announces an open job until the worker bids, because the worker may not have subscribed yet.
-    pub async fn announce_until_answered(&mut self, kind: &str, (job, attempt): Key) -> Bids {
-        for _ in 0..100 {
-            self.announce(kind, (job, attempt));
-            let answer = async {
-                loop {
-                    match self.heard.recv().await.expect("coordinator lives") {
-                        Heard::Bids(bids) if (bids.term, bids.seq) == (1, self.seq) => return bids,
+    /// Announces an open job until a worker answers.
+    pub async fn announce_until_answered(&mut self, kind: &str, key: Key) -> Bids {
+        self.announce_until(kind, key, |_| true).await
+    }
+
+    /// Announces an open job until `is_enough` accepts an answer. A worker that has not subscribed yet misses a round,
+    /// and a slow one answers after the next has begun. So the rounds are repeated, and an answer to any of them counts.
+    pub async fn announce_until(&mut self, kind: &str, key: Key, mut is_enough: impl FnMut(&Bids) -> bool) -> Bids {
+        let first = self.seq + 1;
+        let mut rounds = tokio::time::interval(ROUND_PAUSE);
+        rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let answer = async {
+            loop {
+                tokio::select! {
+                    _ = rounds.tick() => { self.announce(kind, key); }
+                    heard = self.heard.recv() => match heard.expect("coordinator lives") {
+                        Heard::Bids(bids) if bids.seq >= first && is_enough(&bids) => return bids,
                         _ => {}
-                    }
+                    },
                 }
-            };
-            if let Ok(bids) = tokio::time::timeout(Duration::from_millis(200), answer).await {
-                return bids;
             }
-        }
-        panic!("no bids");
+        };
+        tokio::time::timeout(DEADLINE, answer).await.expect("bids in time")
     }
 
     /// Starts the next round and returns its number.
