@@ -380,7 +380,7 @@ impl Rejection {
         matches!(self, Self::BacklogFull { .. } | Self::ClientFull { .. } | Self::SinkLags { .. })
     }
 
-    /// A stable code for programs.
+    /// A stable code for programs. It enters the state's hash, so another code for a case needs a new feature level.
     pub fn code(&self) -> &'static str {
         match self {
             Self::UnknownJob(_) => "unknown_job",

@@ -219,6 +219,11 @@ impl State {
         self.level
     }
 
+    /// Whether the level is so old that nothing may be served from this state, or decided by it.
+    pub fn is_below_floor(&self) -> bool {
+        self.level < feature_level::FLOOR
+    }
+
     pub fn follows(&self, rule: crate::basics::feature_level::Rule) -> bool {
         self.level >= rule.level()
     }

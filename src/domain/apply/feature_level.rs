@@ -2,12 +2,31 @@
 
 use std::collections::BTreeSet;
 
-use super::Applier;
+use super::{Applier, Position, Touched};
 use crate::basics::cow_map::Map;
-use crate::basics::feature_level::{EXTENSIONS, MARKET, Rule};
-use crate::command::{Applied, Rejection, Reply};
+use crate::basics::feature_level::{EXTENSIONS, FLOOR, MARKET, Rule};
+use crate::command::{Applied, Command, Rejection, Reply};
 use crate::market::fair_queueing::ClientShares;
+use crate::state::State;
 use crate::state::index::Index;
+
+impl State {
+    /// The commands that raise this state to `level`. A state that has passed some of them meanwhile ignores those.
+    pub fn raises_to(&self, level: u32) -> Vec<Command> {
+        (self.level.saturating_add(1)..=level).map(|to| Command::RaiseLevel { to }).collect()
+    }
+
+    /// Raises a state that is not part of a log yet. It seals no segment, and leaves the hash to its caller.
+    pub(crate) fn raise_to_floor(&mut self) -> Result<(), Rejection> {
+        let raises = self.raises_to(FLOOR);
+        let position = Position { index: self.applied, term: self.applied_term };
+        let mut applier = Applier { state: self, position, touched: Touched::default(), released: BTreeSet::new() };
+        for raise in &raises {
+            applier.whole_command(raise)?;
+        }
+        Ok(())
+    }
+}
 
 impl Applier<'_> {
     /// The proposer must have checked that every member knows the level.

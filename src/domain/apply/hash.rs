@@ -6,7 +6,8 @@ use serde::Serialize;
 use super::{Position, Touched};
 use crate::basics::encoding::encode;
 use crate::basics::feature_level::{ACCESS, BILLS, LEVEL_7, MARKET, RUNS, Rule};
-use crate::command::Reply;
+use crate::command::{Applied, Reply};
+use crate::journal::kafka::Ingested;
 use crate::money::books::Month;
 use crate::{Digest, State, Timestamp};
 
@@ -81,8 +82,16 @@ impl State {
         for cursor in self.journal.cursors() {
             absorb(&mut hash, &mut buffer, &cursor);
         }
-        absorb(&mut hash, &mut buffer, &replies);
+        self.absorb_replies(replies, &mut hash, &mut buffer);
         self.hash = Digest(hash.finalize().into());
+    }
+
+    fn absorb_replies(&self, replies: &[Reply], hash: &mut Hasher, buffer: &mut Vec<u8>) {
+        if self.follows(Rule::HashedCodes) {
+            absorb(hash, buffer, &Vec::from_iter(replies.iter().map(Coded::of)));
+        } else {
+            absorb(hash, buffer, &replies);
+        }
     }
 
     fn absorb_files(&self, touched: &Touched, hash: &mut Hasher, buffer: &mut Vec<u8>) {
@@ -193,6 +202,30 @@ impl State {
         absorb(hash, buffer, &self.chain.parked_len());
         if let Some(currency) = self.currency() {
             absorb(hash, buffer, currency);
+        }
+    }
+}
+
+/// A reply with the code of each refusal in place of the refusal.
+#[derive(Serialize)]
+enum Coded<'a> {
+    Applied(&'a Applied),
+    Refused(&'static str),
+    /// Kafka records were taken up to a job that was refused.
+    PartlyIngested {
+        next: u64,
+        code: &'static str,
+    },
+}
+
+impl<'a> Coded<'a> {
+    fn of(reply: &'a Reply) -> Self {
+        match reply {
+            Ok(Applied::Ingested(Ingested { next, refused: Some(refusal) })) => {
+                Self::PartlyIngested { next: *next, code: refusal.code() }
+            }
+            Ok(applied) => Self::Applied(applied),
+            Err(refusal) => Self::Refused(refusal.code()),
         }
     }
 }

@@ -22,6 +22,7 @@
 //!
 //! * Deterministic: all nodes of the new cluster start with the same bytes. The number of the next journal entry
 //!   depends on the time, so it is chosen when the first record is applied.
+//! * A state below the [floor](crate::basics::feature_level::FLOOR) is raised to it first.
 //! * Statements and the list of payouts note the restore. Everything else is restored unchanged.
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 
 use super::Position;
 use crate::basics::ids::Digest;
+use crate::command::Rejection;
 use crate::jobs::attempt_fence::AttemptFence;
 use crate::journal::{Event, Sink};
 use crate::state::State;
@@ -56,6 +58,8 @@ pub enum Error {
     NoSink(Sink),
     #[error("the backup says that {sink:?} has everything through entry {known}, which is more than {said}")]
     Behind { sink: Sink, said: u64, known: u64 },
+    #[error("raise the feature level of the backup: {0}")]
+    NotRaised(Rejection),
 }
 
 impl State {
@@ -66,6 +70,12 @@ impl State {
     ///
     /// `sinks` contradicts the backup.
     pub fn restored(mut self, sinks: &Sinks, term: u64, name: Digest) -> Result<Self, Error> {
+        self.raise_to_floor().map_err(Error::NotRaised)?;
+        self.restored_at_its_level(sinks, term, name)
+    }
+
+    /// Tests of old logs call this alone, because the releases that wrote those did not raise the level.
+    pub(crate) fn restored_at_its_level(mut self, sinks: &Sinks, term: u64, name: Digest) -> Result<Self, Error> {
         let term = term.max(self.applied_term).saturating_add(TERMS);
         let position = Position { index: self.applied.saturating_add(1), term };
         self.move_sinks(sinks)?;

@@ -1,10 +1,14 @@
 //! Feature levels: which log, state and message formats the members of a cluster may use.
 //!
 //! The cluster's level is a number in the state. Every build knows the levels up to [`NEWEST`]. A format that a
-//! level adds (a command, a field, another layout) is used only once the state is at that level. A new cluster takes
-//! the newest level that all its founders know. After that, an operator raises the level through the log when every
-//! member knows the next one. Until then members with the previous build can take part, and every member can be
-//! downgraded to it. Afterwards a build that does not know the level refuses to continue.
+//! level adds (a command, a field, another layout) is used only once the state is at that level. A new cluster starts
+//! at the newest level. After an upgrade, an operator raises the level through the log when every member knows the
+//! next one. Until then members with the previous build can take part, and every member can be downgraded to it.
+//! Afterwards a build that does not know the level refuses to continue.
+//!
+//! History is only replayed, and never served. Every log begins at the first level, so `apply` keeps the rules of all
+//! levels. But a node serves nothing below [`FLOOR`], and a leader raises a lower state before it does anything else.
+//! So the levels below the floor are private to this crate, and other crates act as if they had never existed.
 //!
 //! Rules for changing a format: everything written by earlier levels stays readable for ever. A new command is a
 //! new variant at the end, with a [declaration](crate::command::declaration). A new field of a job or worker is an
@@ -48,8 +52,17 @@ pub const LEVEL_7: u32 = 7;
 /// the limits of [shares](crate::market::shares), preemptible jobs, and the rules from [`Rule::AnyVariable`] on.
 pub const RUNS: u32 = 8;
 
+/// Adds [`Rule::HashedCodes`]. It is not released, so its formats and rules may still change.
+pub const LEVEL_9: u32 = 9;
+
+/// The lowest level that this build serves: that of [`FLOOR_RELEASE`].
+pub const FLOOR: u32 = RUNS;
+
+/// The oldest release whose nodes and workers can take part in a cluster.
+pub const FLOOR_RELEASE: &str = "0.7.0";
+
 /// The newest level that this build knows.
-pub const NEWEST: u32 = RUNS;
+pub const NEWEST: u32 = LEVEL_9;
 
 /// The rules that hold from some level on. Code asks [`State::follows`](crate::State::follows) for them by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +125,8 @@ pub enum Rule {
     OutageIsNotLate,
     /// A [binding](crate::money::ledger::Binding) without a `max_price` keeps the one that its client has.
     BindingKeepsPrice,
+    /// The state's hash takes the code of a refusal, and not its text. So a text can change without a new level.
+    HashedCodes,
 }
 
 impl Rule {
@@ -128,11 +143,12 @@ impl Rule {
             Self::OutageIsNotLate => RUNS,
             Self::RefusalsWithoutZeros | Self::BindingKeepsPrice => RUNS,
             Self::AnyVariable | Self::SmallCheckpointParts => RUNS,
+            Self::HashedCodes => LEVEL_9,
         }
     }
 }
 
-/// The error for a command of a later level than the cluster's. It is part of the state's hash, so it never changes.
+/// The error for a command of a later level than the cluster's. It is part of the hash of old logs, so it never changes.
 pub fn needs(level: u32) -> String {
     format!("this needs feature level {level}: raise it after all nodes were upgraded")
 }

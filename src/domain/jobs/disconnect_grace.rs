@@ -66,7 +66,8 @@ mod tests {
     fn disconnected_after(age_secs: u64) -> (Job, Timestamp) {
         let (job, worker) = (JobId([1; 16]), PeerId([1; 32]));
         let assign = Command::Assign { job, attempt: 1, worker, price: Price(0), lease_ms: 9, evidence: None };
-        let mut state = fixtures::state(worker, 1, [job], vec![assign, Command::Started { job, attempt: 1, worker }]);
+        let mut state =
+            fixtures::first_state(worker, 1, [job], vec![assign, Command::Started { job, attempt: 1, worker }]);
         assert!(!state.job(job).unwrap().waits_for_worker(state.now(), &|_| false), "the worker is online");
         let (at, offline) = (state.now().after_ms(age_secs * 1_000), Liveness::Offline);
         let commands = vec![Command::SetLiveness { worker, liveness: offline }];

@@ -78,7 +78,7 @@ mod tests {
     use crate::{JobId, Price};
 
     fn digest_after(change: impl FnOnce(&mut Job)) -> Digest {
-        let state = fixtures::state(1.into(), 1, [JobId([1; 16])], vec![]);
+        let state = fixtures::first_state(1.into(), 1, [JobId([1; 16])], vec![]);
         let mut job = Job::clone(state.job(JobId([1; 16])).unwrap());
         job.spec.set_extension(JobExtension::KeepWarmSecs(60));
         change(&mut job);

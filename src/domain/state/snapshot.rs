@@ -43,7 +43,7 @@ use super::index::Index;
 use super::{LIMITS, Limits, State};
 use crate::access::Access;
 use crate::basics::cow_map::Map;
-use crate::basics::feature_level::{ACCESS, BILLS, EXTENSIONS, LEVEL_6, LEVEL_7, MARKET, RUNS};
+use crate::basics::feature_level::{ACCESS, BILLS, EXTENSIONS, LEVEL_6, LEVEL_7, LEVEL_9, MARKET, RUNS};
 use crate::basics::felt::Felt;
 use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::basics::time::Timestamp;
@@ -89,8 +89,11 @@ const OFFERS_VERSION: u32 = 16;
 /// The format since [`LEVEL_7`]: bound clients, repairs, and lists of batches.
 const PEOPLE_VERSION: u32 = 17;
 
-/// The format since [`RUNS`], and the newest that this build reads: more extensions, and the limits of shares.
-pub const FORMAT: u32 = 18;
+/// The format since [`RUNS`]: more extensions, and the limits of shares.
+const RUNS_VERSION: u32 = 18;
+
+/// The format since [`LEVEL_9`], and the newest that this build reads.
+pub const FORMAT: u32 = 19;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -192,7 +195,7 @@ impl State {
             people::write(&self.ledger, &mut writer)?;
             batches::write_lists(&self.batches, &mut writer)?;
         }
-        if self.format() >= FORMAT {
+        if self.format() >= RUNS_VERSION {
             access::write_shares(&self.access, &mut writer)?;
             access::write_refused_keys(&self.access.refused_keys, &mut writer)?;
         }
@@ -202,7 +205,8 @@ impl State {
     /// The format for this state's feature level.
     pub fn format(&self) -> u32 {
         match self.level {
-            RUNS.. => FORMAT,
+            LEVEL_9.. => FORMAT,
+            RUNS => RUNS_VERSION,
             LEVEL_7 => PEOPLE_VERSION,
             LEVEL_6 => OFFERS_VERSION,
             BILLS => BILLS_VERSION,
@@ -401,7 +405,7 @@ fn read_last<R: Read>(
         people::read(&mut reader, ledger)?;
         batches::read_lists(&mut reader, &mut batches)?;
     }
-    if layout >= FORMAT {
+    if layout >= RUNS_VERSION {
         access.shares = access::read_shares(&mut reader)?;
         access.refused_keys = access::read_refused_keys(&mut reader)?;
     }

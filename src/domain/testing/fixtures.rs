@@ -84,9 +84,39 @@ pub fn create_token(id: TokenId, right: Right) -> AccessCommand {
     }))
 }
 
-/// A state with a worker that has this many slots and can run [`spec`], with `jobs` of that kind, and `after`
-/// applied.
+/// An empty state at the lowest level that is served.
+pub fn empty() -> State {
+    at_floor(State::default())
+}
+
+fn at_floor(mut state: State) -> State {
+    state.raise_to_floor().unwrap();
+    state
+}
+
+/// [`empty`] with a worker that has this many slots and can run [`spec`], with `jobs` of that kind, and `after` applied.
 pub fn state(worker: WorkerId, places: u32, jobs: impl IntoIterator<Item = JobId>, after: Vec<Command>) -> State {
+    fill(empty(), worker, places, jobs, after)
+}
+
+/// Like [`state`], at the first level.
+#[cfg(test)]
+pub(crate) fn first_state(
+    worker: WorkerId,
+    places: u32,
+    jobs: impl IntoIterator<Item = JobId>,
+    after: Vec<Command>,
+) -> State {
+    fill(State::default(), worker, places, jobs, after)
+}
+
+fn fill(
+    mut state: State,
+    worker: WorkerId,
+    places: u32,
+    jobs: impl IntoIterator<Item = JobId>,
+    after: Vec<Command>,
+) -> State {
     let job_types = vec![spec().kind];
     let capabilities = Capabilities { cpu_cores: 1, job_types, max_parallel_jobs: places, ..Capabilities::default() };
     let (capabilities, location, version) = (Box::new(capabilities), Location::default(), String::new());
@@ -97,20 +127,21 @@ pub fn state(worker: WorkerId, places: u32, jobs: impl IntoIterator<Item = JobId
     let mut commands = vec![Command::RegisterWorker { worker, capabilities, location, version }];
     commands.extend(jobs.into_iter().map(submit));
     commands.extend(after);
-    let mut state = State::default();
     let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     state
 }
 
-/// Like [`state`] at feature level 3, and the worker has `waiting` waiting slots.
+/// Like [`state`], and the worker has `waiting` waiting slots.
 pub fn state_with_waiting_slots(worker: WorkerId, places: u32, waiting: u32) -> State {
+    state(worker, places, [], vec![register_with_waiting_slots(worker, places, waiting)])
+}
+
+pub(crate) fn register_with_waiting_slots(worker: WorkerId, places: u32, waiting: u32) -> Command {
     let known = state(worker, places, [], vec![]).worker(worker).map(|known| known.capabilities.clone());
     let extensions = [crate::jobs::extension::WorkerExtension::WaitingSlots(waiting)].into();
     let capabilities = Box::new(Capabilities { extensions, ..known.unwrap_or_default() });
-    let register =
-        Command::RegisterWorker { worker, capabilities, location: Location::default(), version: String::new() };
-    state(worker, places, [], vec![Command::RaiseLevel { to: 2 }, Command::RaiseLevel { to: 3 }, register])
+    Command::RegisterWorker { worker, capabilities, location: Location::default(), version: String::new() }
 }
 
 /// Limits that a simulation reaches now and then.
@@ -137,10 +168,11 @@ const SMALL: Limits = Limits {
     callbacks_of_one: 2,
 };
 
-/// A state with small limits and room for this many workers: that of the snapshot, or else an empty one.
+/// A state with small limits and room for this many workers: that of the snapshot, or else an empty one at the floor.
 pub fn small(workers: usize, snapshot: Option<&[u8]>) -> State {
     let limits = Limits { workers, ..SMALL };
-    snapshot.map_or_else(|| State::within(limits), |mut bytes| State::read_within(&mut bytes, limits).unwrap())
+    snapshot
+        .map_or_else(|| at_floor(State::within(limits)), |mut bytes| State::read_within(&mut bytes, limits).unwrap())
 }
 
 pub fn bytes(state: &State) -> Vec<u8> {

@@ -19,7 +19,7 @@ use crate::{Command, Digest, JobId, LogEntry, Price, Rejection, State};
 const DAY_MS: u64 = 86_400_000;
 
 fn at_level(level: u32) -> State {
-    fixtures::state(worker(1), 8, [], (2..=level).map(|to| Command::RaiseLevel { to }).collect())
+    fixtures::first_state(worker(1), 8, [], (2..=level).map(|to| Command::RaiseLevel { to }).collect())
 }
 
 fn apply_after(state: &mut State, ms: u64, command: Command) -> Reply {

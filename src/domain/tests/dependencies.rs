@@ -14,7 +14,9 @@ use crate::testing::fixtures;
 use crate::{Digest, JobId, Price, State, Timestamp};
 
 fn start() -> State {
-    let mut state = fixtures::state_with_waiting_slots(worker(1), 16, 1);
+    let mut commands = State::default().raises_to(crate::basics::feature_level::EXTENSIONS);
+    commands.push(fixtures::register_with_waiting_slots(worker(1), 16, 1));
+    let mut state = fixtures::first_state(worker(1), 16, [], commands);
     let mut capabilities = Box::new(state.worker(worker(1)).unwrap().capabilities.clone());
     let accepted = AcceptedInputs { kind: "sha256".to_owned(), attachments: true, ..AcceptedInputs::default() };
     capabilities.extensions = [WorkerExtension::AcceptedInputs(vec![accepted])].into();

@@ -26,7 +26,7 @@ fn named(names: &[&str]) -> Command {
 }
 
 fn at_level(level: u32) -> State {
-    fixtures::state(WORKER, 1, [], (ACCESS..=level).map(|to| Command::RaiseLevel { to }).collect())
+    fixtures::first_state(WORKER, 1, [], (ACCESS..=level).map(|to| Command::RaiseLevel { to }).collect())
 }
 
 fn apply(state: &mut State, command: Command) -> Reply {
@@ -76,7 +76,10 @@ fn a_worker_that_is_not_ready_costs_no_attempt_and_from_level_3_on_no_reputation
         let award =
             Command::Assign { job: JOB, attempt: 1, worker: WORKER, price: Price(1), lease_ms: 9, evidence: None };
         apply(&mut state, award).unwrap();
-        let not_ready = state.not_ready_command(JOB, 1, WORKER);
+        let not_ready = match level {
+            ACCESS => Command::Decline { job: JOB, attempt: 1, worker: WORKER },
+            _ => Command::NotReady { job: JOB, attempt: 1, worker: WORKER },
+        };
         apply(&mut state, not_ready.clone()).unwrap();
         assert!(apply(&mut state, not_ready).is_err(), "the run has ended");
         let job = state.job(JOB).unwrap();

@@ -41,7 +41,7 @@ impl Cluster {
         let quotas = Quotas { file_bytes: 500, total_bytes: 1_000, files: 100, keep_ms: 100_000 };
         let levels = [2, 3].map(|to| Command::RaiseLevel { to });
         let mut state =
-            fixtures::state(worker(1), 4, [], [&levels[..], &[FileCommand::SetQuotas(quotas).into()]].concat());
+            fixtures::first_state(worker(1), 4, [], [&levels[..], &[FileCommand::SetQuotas(quotas).into()]].concat());
         let nodes: BTreeMap<_, _> = (1..=3).map(|n| (PeerId([n; 32]), String::new())).collect();
         state.reset_raft_members(&nodes.keys().copied().collect::<BTreeSet<_>>(), &nodes);
         Self(state)

@@ -3,6 +3,7 @@
 //!
 //! `CIRO_SIM_SEED=17 cargo unit ciro-domain life_cycle::` replays one seed; `CIRO_SIM_SEEDS` tries more.
 
+mod floor;
 mod generator;
 mod later;
 mod recorded;
@@ -33,7 +34,7 @@ fn play(
     let mut state = State::default();
     for _ in 0..ENTRIES {
         if state.applied() > 60 && generator.dice.one_in(600) {
-            state = state.restored(&Sinks::new(), 0, Digest::default()).unwrap();
+            state = state.restored_at_its_level(&Sinks::new(), 0, Digest::default()).unwrap();
         }
         let term = state.applied_term() + u64::from(generator.dice.one_in(30));
         let entry = draw(&mut generator, &state);

@@ -41,7 +41,7 @@ fn with_cards(gpu_memory_mb: u64) -> State {
     let register =
         Command::RegisterWorker { worker: WORKER, capabilities, location: Default::default(), version: String::new() };
     let raise = |to| Command::RaiseLevel { to };
-    fixtures::state(WORKER, 1, [], vec![raise(ACCESS), raise(EXTENSIONS), register])
+    fixtures::first_state(WORKER, 1, [], vec![raise(ACCESS), raise(EXTENSIONS), register])
 }
 
 fn reserving(gpus: u32, more: Option<JobExtension>) -> JobSpec {
@@ -113,7 +113,11 @@ fn a_worker_gets_only_the_resources_models_and_images_that_it_has() {
         assert_eq!(cases.iter().filter(|(other, _)| class(other) == class(spec)).count(), 1);
     }
     assert!(is_gpu_model("NVIDIA GeForce RTX 4090", "rtx-4090"));
-    assert_eq!(lacks(&fixtures::state(WORKER, 1, [], vec![]), &reserving(0, None)), ["resources"], "an older worker");
+    assert_eq!(
+        lacks(&fixtures::first_state(WORKER, 1, [], vec![]), &reserving(0, None)),
+        ["resources"],
+        "an older worker"
+    );
 }
 
 #[test]
@@ -143,7 +147,7 @@ fn a_client_cannot_lower_a_reputation_with_its_own_image() {
 #[test]
 fn a_timeout_of_more_than_a_day_needs_level_3() {
     let week = JobSpec { timeout_secs: 7 * DAY_SECS, ..fixtures::spec() };
-    assert!(submit(&mut fixtures::state(WORKER, 1, [], vec![]), 1, week.clone()).is_err());
+    assert!(submit(&mut fixtures::first_state(WORKER, 1, [], vec![]), 1, week.clone()).is_err());
     submit(&mut with_cards(0), 1, week).unwrap();
 }
 

@@ -78,7 +78,8 @@ fn sections(state: &State) -> BTreeMap<u8, Vec<u8>> {
 /// A known bug of other schedulers: only part of the state is restored.
 #[test]
 fn a_restore_recovers_the_whole_state() {
-    let old = lived();
+    let mut old = lived();
+    old.raise_to_floor().unwrap();
     assert_eq!(bytes(&reread(&old)), bytes(&old), "a snapshot restores the same state");
 
     let new = restored(&old);

@@ -137,6 +137,12 @@ pub fn is_worker_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && !text.contains(char::is_control)
 }
 
+/// Whether a worker of this version is older than [`FLOOR_RELEASE`](crate::basics::feature_level::FLOOR_RELEASE).
+/// Such a worker cannot register, and wins no job. `apply` must not ask, because old logs have its awards.
+pub fn is_too_old(version: &str) -> bool {
+    matches!(version.as_bytes(), [b'0', b'.', b'0'..=b'6', b'.', ..])
+}
+
 /// A worker's state without regard to the jobs it holds.
 pub(crate) fn state_without_load(worker: &Worker) -> WorkerState {
     match (worker.verdict, worker.draining) {

@@ -25,7 +25,7 @@ impl Scene {
     fn new(kind: &str) -> Self {
         let (job, worker) = (JOB, HOLDER);
         let assign = Command::Assign { job, attempt: 1, worker, price: Price(0), lease_ms: 9, evidence: None };
-        let state = fixtures::state(worker, 1, [job], vec![assign, Command::Started { job, attempt: 1, worker }]);
+        let state = fixtures::first_state(worker, 1, [job], vec![assign, Command::Started { job, attempt: 1, worker }]);
         let mut scene = Self { start: state.now(), state };
         let capabilities = Box::new(Capabilities {
             job_types: vec![kind.to_owned()],

@@ -43,7 +43,7 @@ fn cancel(number: u8) -> Command {
 }
 
 fn restore_after(world: &mut World, days: u64) {
-    world.state = world.state.clone().restored(&Sinks::new(), 0, Digest::default()).unwrap();
+    world.state = world.state.clone().restored_at_its_level(&Sinks::new(), 0, Digest::default()).unwrap();
     world.pass(days * DAY_SECS);
 }
 
