@@ -34,7 +34,7 @@ pub fn routes() -> Vec<Route> {
         Route::post(
             Right::Admin,
             "/cluster/feature-level",
-            "Raise the feature level by one, if all members' builds support the next one",
+            "Raise the feature level by one, and at least to 8, if all members' builds support that level",
             raise,
         )
         .answers::<Raised>(200, "The cluster's feature level")

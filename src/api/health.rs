@@ -9,7 +9,9 @@ use std::time::Duration;
 use ciro_base::soft_state::UnreachableMembers;
 use ciro_chain as chain;
 use ciro_consensus as consensus;
+use ciro_domain::basics::feature_level::FLOOR_RELEASE;
 use ciro_domain::basics::plural::{counted, counted_as};
+use ciro_domain::workers::worker::{Liveness, is_too_old};
 use ciro_domain::{NodeId, State};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -130,6 +132,12 @@ fn raft(status: &consensus::Status) -> Component {
             "this node was removed from the cluster: stop it, or add it again with an invitation",
         );
     }
+    if let Some(detail) = status.too_old_member() {
+        return Component::new(if status.ready { Condition::Degraded } else { Condition::Unhealthy }, detail);
+    }
+    if status.waits_for_raise {
+        return Component::new(Condition::Unhealthy, consensus::Error::BelowFloor(status.level).to_string());
+    }
     if status.states_differ {
         let detail = "the voters' states differ, and no majority agrees on one: restart the voters one by one";
         return Component::new(Condition::Degraded, detail);
@@ -169,7 +177,8 @@ fn raft(status: &consensus::Status) -> Component {
             )
         }
         Some(leader) if !status.ready => {
-            Component::new(Condition::Degraded, format!("catching up with leader {leader}"))
+            let catching_up = || format!("catching up with leader {leader}");
+            Component::new(Condition::Degraded, status.log_clock.clone().unwrap_or_else(catching_up))
         }
         // This can last for months, so it must hide no other problem.
         _ => match &status.log_clock {
@@ -285,6 +294,9 @@ fn mesh(api: &Api, status: &consensus::Status) -> Component {
 }
 
 fn workers(api: &Api) -> Component {
+    if let Some(detail) = api.client().read(too_old_workers) {
+        return Component::new(Condition::Degraded, detail);
+    }
     let counts = api.client().read(worker_counts);
     let able = ["online", "busy"].iter().filter_map(|state| counts.get(state)).sum::<u64>();
     let condition = if able > 0 { Condition::Healthy } else { Condition::Degraded };
@@ -292,6 +304,14 @@ fn workers(api: &Api) -> Component {
         condition,
         format!("{able} of {} online", counted_as(counts.values().sum::<u64>(), "worker is", "workers are")),
     )
+}
+
+/// Reports the workers that are online, but get no jobs because of their version.
+fn too_old_workers(state: &State) -> Option<String> {
+    let mut old = state.workers().filter(|it| it.verdict != Liveness::Offline && is_too_old(&it.version));
+    let first = old.next()?;
+    let count = counted_as(1 + old.count(), "worker gets", "workers get");
+    Some(format!("{count} no jobs, such as {}: install ciro-worker {FLOOR_RELEASE} or later there", first.id))
 }
 
 /// A failed backup never makes a node unhealthy, because it can still serve requests.
@@ -425,7 +445,11 @@ async fn ready(api: Api, _request: Request) -> Result<Response, Problem> {
     if api.context.model_requests.is_closed() {
         return Err(Problem::new(Code::NotReady, "this node is shutting down"));
     }
-    if !api.client().status().ready {
+    let status = api.client().status();
+    if status.waits_for_raise {
+        return Err(consensus::Error::BelowFloor(status.level).into());
+    }
+    if !status.ready {
         return Err(Problem::new(Code::NotReady, "this node is still catching up, or knows no leader"));
     }
     if api.context.files.makes_first_copies() {

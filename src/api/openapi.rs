@@ -273,6 +273,9 @@ fn response(answer: &Answer) -> Value {
 /// Every problem that the route may return.
 pub fn codes(route: &Route) -> BTreeSet<Code> {
     let mut codes: BTreeSet<_> = route.problems.iter().copied().chain(security::codes(route.need)).collect();
+    if !route.is_served_below_floor() {
+        codes.extend([Code::NotReady, Code::NoLeader, Code::NotCaughtUp]);
+    }
     codes.extend([Code::UnknownParameter, Code::Internal, Code::InvalidHeader, Code::ForeignSession]);
     if route.session {
         codes.extend([Code::NotCaughtUp, Code::IndexAhead]);

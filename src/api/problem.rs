@@ -67,7 +67,7 @@ codes! {
     UnknownRoute 404 "unknown_route" "There is no such route" "See /docs for the routes of this node."
     UnknownJob 404 "unknown_job" "There is no such job" "Finished jobs are deleted after some time. If the job is new, this node may lag: use ?consistency=linearizable."
     UnknownClient 404 "unknown_client" "The client is not known" "A client is known by its tokens: GET /tokens lists them."
-    NoStatement 404 "no_statement" "The books do not have this time" "They begin when the cluster reaches feature level 6, and keep at least two years."
+    NoStatement 404 "no_statement" "The books do not have this time" "They keep at least two years, but nothing from before their beginning."
     UnknownFile 404 "unknown_file" "The caller has no such file" "Upload it with PUT /files/{sha256}, as the client that submits the job. Files are removed some days after their last use."
     UnknownParent 404 "unknown_parent" "The caller has no such job to wait for" "A job can wait only for jobs of the same client that were accepted before it, and are still kept."
     CannotCheck 409 "cannot_check" "No trusted worker can check this job" "An administrator trusts a worker that can run it: ciro-coordinator --local worker trust ID."
@@ -257,8 +257,9 @@ impl Problem {
 impl From<consensus::Error> for Problem {
     fn from(error: consensus::Error) -> Self {
         match error {
-            consensus::Error::NoLeader | consensus::Error::LevelRaised => {
-                Self::new(Code::NoLeader, "no leader answered within the time limit")
+            consensus::Error::NoLeader => Self::new(Code::NoLeader, "no leader answered within the time limit"),
+            error @ consensus::Error::BelowFloor(_) => {
+                Self::new(Code::NotReady, error.to_string()).hint("Nothing was changed. Use another node meanwhile.")
             }
             consensus::Error::ClockInDoubt(hold) => Self::new(Code::NoLeader, hold.to_string())
                 .hint("Nothing was changed. If the node's clock is right, send the request again after that time."),
@@ -317,7 +318,7 @@ impl From<Rejection> for Problem {
             Rejection::UnknownLetter(_) => Code::UnknownDeadLetter,
             Rejection::Refunded { .. } => Code::EscrowRefunded,
             Rejection::OtherChain { .. } => Code::OtherChain,
-            // Nodes of earlier releases have one rejection for all limits.
+            // The log has one rejection for all limits.
             Rejection::BacklogFull { limit } if limit == LIMITS.classes_in_all as u64 => {
                 let detail =
                     format!("the waiting jobs have {limit} different sets of requirements, which is the limit");

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ciro_domain::access::Right;
 use futures::future::BoxFuture;
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
@@ -142,6 +143,12 @@ impl Route {
         R: Future<Output = Result<Response, Problem>> + Send + 'static,
     {
         Self::new(need, Method::DELETE, path, summary, handler)
+    }
+
+    /// Whether the route only tells how this node is, or raises the level. Every other one needs the floor.
+    pub fn is_served_below_floor(&self) -> bool {
+        let is_probe = self.method == Method::GET && matches!(self.need, Need::Open | Need::Right(Right::Metrics));
+        is_probe || matches!(self.path, "/status" | "/cluster" | "/cluster/feature-level")
     }
 
     #[must_use]

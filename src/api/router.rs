@@ -177,6 +177,9 @@ impl Router {
             inbound.is_last = counted.is_err();
             counted?;
         }
+        if !route.is_served_below_floor() {
+            self.api.client().reach_floor(self.api.limits().read_deadline).await?;
+        }
         inbound.body.lock().await.memory = self.room.empty(caller.holder());
         if inbound.headers.contains_key(header::AUTHORIZATION) {
             Arc::make_mut(&mut inbound.headers).remove(header::AUTHORIZATION);

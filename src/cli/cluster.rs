@@ -56,7 +56,7 @@ pub enum Command {
     Elections,
     /// The cluster's feature level, and the levels that each member's build supports
     FeatureLevel {
-        /// Raise the level by one. Afterwards, builds that do not support the new level cannot be used any more
+        /// Raise the level by one, and at least to 8. Afterwards, builds that do not support the new level cannot be used any more
         #[arg(long)]
         raise: bool,
     },

@@ -11,7 +11,6 @@ use std::fmt;
 use std::io;
 
 use bytes::Bytes;
-use ciro_domain::basics::feature_level::FIRST;
 use ciro_domain::{Command, LogEntry, Timestamp};
 use serde::de::{DeserializeOwned, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -118,7 +117,7 @@ impl EncodedEntry {
     /// `Unsupported` if a build with a higher feature level than `newest` wrote it, `InvalidData` if it is damaged.
     pub fn record(&self, newest: u32) -> io::Result<LogEntry> {
         match self.0.0.split_first() {
-            Some((&layout, rest)) if (FIRST..=newest).contains(&layout.into()) => decode(rest),
+            Some((&layout, rest)) if (1..=newest).contains(&layout.into()) => decode(rest),
             Some((layout, _)) => {
                 let what = format!("a log record has layout {layout}, which only a newer build supports");
                 Err(io::Error::new(io::ErrorKind::Unsupported, format!("{what}; {}", way_out(newest))))
@@ -149,7 +148,7 @@ pub(super) fn way_out(newest: u32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ciro_domain::basics::feature_level::ACCESS;
+    use ciro_domain::basics::feature_level::{FLOOR, NEWEST};
     use ciro_domain::{JobId, PeerId};
 
     use super::*;
@@ -169,25 +168,25 @@ mod tests {
     fn joined_commands_form_an_encoded_record() {
         let commands = commands();
         let parts = [encoded(&commands[..3]), encoded(&[]), encoded(&commands[3..])];
-        let proposal = EncodedEntry(Blob(record(FIRST, Timestamp(1_234_567), parts.iter()).unwrap()));
+        let proposal = EncodedEntry(Blob(record(FLOOR, Timestamp(1_234_567), parts.iter()).unwrap()));
 
-        assert_eq!(proposal.record(FIRST).unwrap(), LogEntry { at: Timestamp(1_234_567), commands });
+        assert_eq!(proposal.record(FLOOR).unwrap(), LogEntry { at: Timestamp(1_234_567), commands });
     }
 
     #[test]
     fn older_layouts_are_read_and_newer_ones_refused() {
         let (at, parts) = (Timestamp(7), [encoded(&commands())]);
-        let newer = EncodedEntry(Blob(record(ACCESS, at, parts.iter()).unwrap()));
-        let refused = newer.record(FIRST).unwrap_err();
+        let newer = EncodedEntry(Blob(record(NEWEST, at, parts.iter()).unwrap()));
+        let refused = newer.record(FLOOR).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::Unsupported);
         assert!(refused.to_string().contains("start the newer build"), "{refused}");
 
-        let older = EncodedEntry(Blob(record(FIRST, at, parts.iter()).unwrap()));
+        let older = EncodedEntry(Blob(record(FLOOR, at, parts.iter()).unwrap()));
         for read in [newer, older] {
-            assert_eq!(read.record(ACCESS).unwrap(), LogEntry { at, commands: commands() });
+            assert_eq!(read.record(NEWEST).unwrap(), LogEntry { at, commands: commands() });
         }
         for unknown in [&b""[..], b"\x00\x01\x02", b"\xff"] {
-            assert!(EncodedEntry(Blob(Bytes::from_static(unknown))).record(ACCESS).is_err());
+            assert!(EncodedEntry(Blob(Bytes::from_static(unknown))).record(NEWEST).is_err());
         }
     }
 

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::{NodeId, Timestamp};
+use ciro_domain::basics::feature_level::FLOOR;
+use ciro_domain::{NodeId, State, Timestamp};
 use ciro_storage::Store;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
@@ -82,8 +83,6 @@ pub(super) struct NodeContext {
     pub leadership: watch::Sender<Leadership>,
     pub failure: Arc<watch::Sender<Option<Error>>>,
     pub recovered: AtomicBool,
-    /// Whether this node may still have to raise the level of a new cluster: see [`super::feature_level`].
-    pub is_founding: AtomicBool,
     /// Whether the log had an entry at the start that requires tokens and was not applied yet.
     pub tokens_ahead: bool,
     pub tasks: Tasks,
@@ -379,6 +378,14 @@ impl NodeContext {
     /// The highest feature level that a member's build supports, if this node knows it.
     pub fn newest_level_of(&self, member: NodeId) -> Option<u32> {
         if member == self.node { Some(self.options.newest_level) } else { self.peers.level_of(member) }
+    }
+
+    /// Whether this node has caught up with a leader that leaves the cluster below the floor.
+    pub fn waits_for_raise(&self) -> bool {
+        let Route::There(leader) = self.route() else { return false };
+        self.newest_level_of(leader) == Some(FLOOR)
+            && self.recovered.load(Ordering::Acquire)
+            && self.applied.read(State::is_below_floor)
     }
 
     /// Records why this node can not continue.

@@ -89,7 +89,7 @@ pub(super) async fn compare(context: &NodeContext) -> Divergence {
 }
 
 /// Does not use [`super::link::Link`], which takes a refusal as a sign that the peer has forgotten this node, and
-/// requires a new hello. An older build refuses this request every time.
+/// requires a new hello.
 async fn ask(context: &NodeContext, voter: NodeId) -> Option<Hashes> {
     let question = messages::request(&StateHashRequest {}).ok()?;
     let answer = context.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await.ok()?;

@@ -1,17 +1,16 @@
-//! Raising the cluster's feature level, which requires that every member supports the next one.
+//! The cluster's feature level: the floor, and an operator's raise.
 //!
-//! A new cluster is raised by its founders: each of them does so in its first run, once it knows the levels of all
-//! others. So a founder that starts late completes the raise. Any other cluster is raised only by an operator.
+//! A node serves nothing while its state is below the floor. That ends with the first entry of a leader of this build:
+//! see [`super::preamble`]. Only behind a leader of the floor's own release does it last until an operator acts.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ciro_base::clock;
-use ciro_domain::command::Applied;
-use ciro_domain::{Command, NodeId, State};
+use ciro_domain::basics::feature_level::FLOOR;
+use ciro_domain::{NodeId, State};
 use futures::FutureExt as _;
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::context::Route;
 use super::handle::Handle;
@@ -19,8 +18,8 @@ use super::membership::ALIVE;
 use super::transport::jitter;
 use super::{Error, Status};
 
-/// Pause between two tries to raise a new cluster.
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause between two tries to raise a cluster to the floor.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Time limit of one such try.
 const TRY_LIMIT: Duration = Duration::from_secs(10);
@@ -36,61 +35,57 @@ pub enum Raised {
     Behind { next: u32, members: Vec<(NodeId, Option<u32>)> },
 }
 
-/// Raises the level of a cluster that this node has helped to form, then returns.
-pub(super) async fn raise_new_cluster(client: Handle) {
-    while client.context.is_founding.load(Ordering::Acquire) {
-        client.context.route_changed(Route::Nowhere).await;
-        if let Err(error) = client.raise_to_level_of_founders(TRY_LIMIT).await {
-            tracing::debug!(%error, "the level of the new cluster was not raised");
+/// Writes an entry whenever this node leads a cluster below the floor. Returns when the floor is reached.
+pub(super) async fn raise_to_floor(client: Handle) {
+    while client.read(State::is_below_floor) {
+        let route = client.context.route();
+        if let Route::Here { term } = route
+            && let Err(error) = client.append_tick(term, TRY_LIMIT).await
+        {
+            tracing::debug!(%error, "the feature level was not raised");
         }
-        sleep(RETRY_INTERVAL).await;
+        let _ = timeout(RETRY_INTERVAL, client.context.route_changed(route)).await;
     }
 }
 
 impl Handle {
-    /// The cluster's feature level. If this node's is below `needed`, it first catches up with the cluster.
+    /// Waits until this node's state is at the floor or above it. Everything that serves a client or a worker calls this
+    /// first. A level never falls, so the result holds from then on.
     ///
     /// # Errors
     ///
-    /// As [`Handle::submit`].
+    /// [`Error::BelowFloor`] at once if only an operator can end the wait. After `limit`, the reason why no leader has.
+    pub async fn reach_floor(&self, limit: Duration) -> Result<(), Error> {
+        if !self.read(State::is_below_floor) {
+            return Ok(());
+        }
+        if self.context.waits_for_raise() {
+            return Err(Error::BelowFloor(self.read(State::level)));
+        }
+        // Boxed, because every request has this future and hardly any runs it.
+        let reached = timeout(limit, self.wait_until(|state| !state.is_below_floor())).boxed().await;
+        reached.map_err(|_| match self.context.time().hold {
+            _ if !self.context.has_leader() => Error::NoLeader,
+            Some(hold) => Error::ClockInDoubt(hold),
+            None => Error::Timeout,
+        })
+    }
+
+    /// The cluster's feature level, which is at least the floor. If this node's is below `needed`, it first catches up
+    /// with the cluster.
+    ///
+    /// # Errors
+    ///
+    /// As [`Handle::reach_floor`] and [`Handle::wait_linearizable`].
     pub async fn reach_level(&self, needed: u32, limit: Duration) -> Result<u32, Error> {
+        self.reach_floor(limit).await?;
         if self.read(State::level) < needed {
-            // Boxed, because every write has this future and hardly any runs it.
             self.wait_linearizable(limit).boxed().await?;
-            self.raise_to_level_of_founders(limit).boxed().await?;
         }
         Ok(self.read(State::level))
     }
 
-    /// Raises a new cluster to the newest level that all its founders support. Does nothing while the level of one is unknown.
-    async fn raise_to_level_of_founders(&self, limit: Duration) -> Result<(), Error> {
-        let context = &self.context;
-        let members = context.metrics().membership_config;
-        let Some(written) = members.log_id().filter(|_| context.is_founding.load(Ordering::Acquire)) else {
-            return Ok(());
-        };
-        if written.index > 0 || members.membership().get_node(&context.node).is_none() {
-            context.is_founding.store(false, Ordering::Release);
-            return Ok(());
-        }
-        let level_of = async |founder: NodeId| {
-            if founder != context.node {
-                context.peers.greet(&*context.transport, founder, ALIVE.min(limit)).await.ok()?;
-            }
-            context.newest_level_of(founder)
-        };
-        let levels = join_all(members.membership().nodes().map(|(founder, _)| level_of(*founder))).await;
-        // An unknown level sorts first.
-        let Some(common) = levels.into_iter().min().flatten() else { return Ok(()) };
-        let steps: Vec<Command> = (self.read(State::level) + 1..=common).map(|to| Command::RaiseLevel { to }).collect();
-        if !steps.is_empty() {
-            self.submit_without_caller(steps, limit).await?;
-        }
-        context.is_founding.store(false, Ordering::Release);
-        Ok(())
-    }
-
-    /// Raises the cluster's feature level by one, if every member supports the next one.
+    /// Raises the cluster's feature level by one, and at least to the floor, if every member supports that level.
     ///
     /// A member that is replaced by an older build between the check and the commit stops with an explanation.
     ///
@@ -101,7 +96,7 @@ impl Handle {
         let deadline = clock::instant() + limit;
         self.wait_linearizable(limit).await?;
         let status = self.status();
-        let next = status.level.saturating_add(1);
+        let next = status.level.saturating_add(1).max(FLOOR);
         self.ask_levels(&status, limit / 2).await;
         let known = self.status().members.into_iter().map(|member| (member.id, member.newest_level));
         let behind: Vec<_> = known.filter(|(_, level)| level.is_none_or(|level| level < next)).collect();
@@ -111,10 +106,15 @@ impl Handle {
         if !behind.is_empty() {
             return Ok(Raised::Behind { next, members: behind });
         }
+        let raises = self.read(|state| state.raises_to(next));
         let left = deadline.saturating_duration_since(clock::instant());
-        match self.submit(Command::RaiseLevel { to: next }, left).await?.1 {
-            Ok(Applied::Level(level)) => Ok(Raised::To(level)),
-            other => Err(Error::Setup(format!("raise the feature level: {other:?}"))),
+        let committed = match status.level < FLOOR {
+            true => self.submit_below_floor(&raises, left).await?,
+            false => self.submit_many(raises, left).await?,
+        };
+        match committed.replies.into_iter().find_map(Result::err) {
+            None => Ok(Raised::To(next)),
+            Some(refusal) => Err(Error::Setup(format!("raise the feature level: {refusal}"))),
         }
     }
 

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use ciro_base::{caller, clock};
 use ciro_domain::access::{Caller, Decided, Premises};
-use ciro_domain::basics::feature_level::{ACCESS, RUNS};
 use ciro_domain::command::Reply;
 use ciro_domain::money::chain::ChainCommand;
 use ciro_domain::state::archive::Archived;
@@ -17,8 +16,8 @@ use tokio::sync::watch;
 
 use super::codec::{Blob, Encoded, encode};
 use super::context::NodeContext;
-use super::first_entry;
 use super::leadership::transfer;
+use super::preamble;
 use super::proposal::Scope;
 use super::proposal_queue::{CommandBatch, ProposalQueue, RECORD_BYTES};
 use super::trackers::clocks::RealTime;
@@ -85,12 +84,12 @@ impl Handle {
     /// As [`Handle::submit_as_leader`].
     pub async fn append_tick(&self, term: u64, limit: Duration) -> Result<(), Error> {
         let commands = Encoded { count: 0, bytes: Blob(Bytes::new()) };
-        let nothing = CommandBatch { commands, has_callers: true, submits: false, urgent: true };
+        let nothing = CommandBatch { commands, submits: false, urgent: true };
         self.proposals.submit(nothing, Scope::Term(term), limit, false).await.map(drop)
     }
 
-    /// Commits the commands. Those of a client's request get their caller, if the cluster's feature level has callers.
-    /// The API's router stores the caller in the task that runs the handler: see [`caller`].
+    /// Commits the commands. Those of a client's request get their caller, which the API's router stores in the task
+    /// that runs the handler: see [`caller`].
     async fn commit(&self, mut commands: Vec<Command>, scope: Scope, limit: Duration) -> Result<Committed, Error> {
         let deadline = clock::instant() + limit;
         self.check_room(commands.iter().any(is_submit))?;
@@ -98,36 +97,21 @@ impl Handle {
         if self.reach_level(needed, limit).await? < needed {
             return Err(Error::NeedsLevel(needed));
         }
-        let mut missing = caller::current();
-        loop {
-            let level = self.read(State::level);
-            if level >= ACCESS
-                && let Some(caller) = missing.take()
-            {
-                commands = with_caller(commands, caller, caller::premises().filter(|_| level >= RUNS));
-            }
-            match self.commit_all(&commands, missing.is_none(), scope, deadline).await {
-                Err(Error::LevelRaised) => {}
-                done => return done,
-            }
+        if let Some(caller) = caller::current() {
+            commands = with_caller(commands, caller, caller::premises());
         }
+        self.commit_all(&commands, scope, deadline).await
     }
 
-    /// Commits commands of the first feature level that are the node's own, also during a client's request.
-    pub(super) async fn submit_without_caller(&self, commands: Vec<Command>, limit: Duration) -> Result<(), Error> {
-        self.commit_all(&commands, true, Scope::Anywhere, clock::instant() + limit).await.map(drop)
+    /// Commits the commands that raise the cluster to the floor. They have no caller, which old levels would refuse.
+    pub(super) async fn submit_below_floor(&self, raises: &[Command], limit: Duration) -> Result<Committed, Error> {
+        self.commit_all(raises, Scope::Anywhere, clock::instant() + limit).await
     }
 
-    async fn commit_all(
-        &self,
-        commands: &[Command],
-        has_callers: bool,
-        scope: Scope,
-        deadline: Instant,
-    ) -> Result<Committed, Error> {
+    async fn commit_all(&self, commands: &[Command], scope: Scope, deadline: Instant) -> Result<Committed, Error> {
         let applied = self.read(State::applied);
         let mut all = Committed { index: applied, term: 0, replies: Vec::with_capacity(commands.len()) };
-        let batches = pack(commands, has_callers, self.proposals.proposal_commands_max())?;
+        let batches = pack(commands, self.proposals.proposal_commands_max())?;
         for (number, batch) in batches.into_iter().enumerate() {
             let left = deadline.saturating_duration_since(clock::instant());
             let committed = self.proposals.submit(batch, scope, left, number > 0).await;
@@ -155,15 +139,10 @@ impl Handle {
         self.context.room()
     }
 
-    /// Whether this is a new cluster whose first log entry is still missing, and must require tokens or close it.
-    pub fn needs_first_entry(&self) -> bool {
-        first_entry::is_due(&self.context)
-    }
-
     /// Whether this node may lack the log entry by which its cluster requires tokens.
     pub fn is_token_rule_unknown(&self) -> bool {
         let is_new = self.context.options.new_cluster_requires_tokens
-            && self.read(|state| first_entry::is_before_admission(state, self.context.node));
+            && self.read(|state| preamble::is_before_admission(state, self.context.node));
         let is_replaying = self.context.tokens_ahead && !self.context.recovered.load(Ordering::Acquire);
         is_new || (is_replaying && !self.read(State::requires_tokens))
     }
@@ -416,7 +395,7 @@ fn with_caller(commands: Vec<Command>, caller: Caller, premises: Option<Premises
 }
 
 /// Encodes commands and packs them, in order, into batches that fit a log entry.
-fn pack(commands: &[Command], has_callers: bool, commands_max: usize) -> Result<Vec<CommandBatch>, Error> {
+fn pack(commands: &[Command], commands_max: usize) -> Result<Vec<CommandBatch>, Error> {
     let mut batches = Vec::new();
     let mut open = Packing::default();
     for command in commands {
@@ -426,7 +405,7 @@ fn pack(commands: &[Command], has_callers: bool, commands_max: usize) -> Result<
         }
         let full = open.bytes.len() + encoded.len() > RECORD_BYTES || open.count as usize >= commands_max;
         if open.count > 0 && full {
-            batches.push(std::mem::take(&mut open).close(has_callers));
+            batches.push(std::mem::take(&mut open).close());
         }
         open.count += 1;
         open.submits |= is_submit(command);
@@ -434,7 +413,7 @@ fn pack(commands: &[Command], has_callers: bool, commands_max: usize) -> Result<
         open.bytes.extend_from_slice(&encoded);
     }
     if open.count > 0 {
-        batches.push(open.close(has_callers));
+        batches.push(open.close());
     }
     Ok(batches)
 }
@@ -448,9 +427,9 @@ struct Packing {
 }
 
 impl Packing {
-    fn close(self, has_callers: bool) -> CommandBatch {
+    fn close(self) -> CommandBatch {
         let commands = Encoded { count: self.count, bytes: Blob(self.bytes.freeze()) };
-        CommandBatch { commands, has_callers, submits: self.submits, urgent: self.urgent }
+        CommandBatch { commands, submits: self.submits, urgent: self.urgent }
     }
 }
 

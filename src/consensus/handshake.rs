@@ -11,11 +11,14 @@
 //!
 //! The incarnation of a restored node also names the state that it began with. Nodes that began with different states
 //! refuse each other: Raft would take their logs for equal.
+//!
+//! A member that does not know the floor is refused too. It gets no entry that it cannot read, so its data stays as it is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ciro_domain::basics::feature_level::{FLOOR, FLOOR_RELEASE};
 use ciro_domain::{NodeId, State};
 use ciro_mesh::Lane;
 use ciro_storage::{Store, Tree};
@@ -44,6 +47,15 @@ pub fn incarnation_after_restore(state: &State) -> u128 {
 
 fn began_differently(own: u128, other: u128) -> bool {
     own >> 96 == RESTORED && other >> 96 == RESTORED && own >> 64 != other >> 64
+}
+
+/// Why a member that does not know the floor is refused, and what to do.
+pub(super) fn too_old(member: NodeId) -> String {
+    let version = env!("CARGO_PKG_VERSION");
+    format!(
+        "member {member} is refused, because it runs a release before {FLOOR_RELEASE}: stop it, install ciro-coordinator \
+         {version}, and start it on the same data directory"
+    )
 }
 
 const TREE: &str = "peers";
@@ -161,6 +173,8 @@ impl Peers {
     pub async fn answer(&self, peer: NodeId, hello: &Hello) -> Result<Hello, Error> {
         match self.learn(peer, hello).await {
             Err(error @ Error::Storage(_)) => Err(error),
+            // Such a peer would take a hello for consent.
+            Err(error) if hello.newest_level < FLOOR => Err(error),
             // Accepted or refused, the peer learns the reason from the answer.
             _ => Ok(self.hello(peer)),
         }
@@ -180,6 +194,9 @@ impl Peers {
         if hello.node != peer {
             return Err(Error::Setup(format!("peer {peer} claims to be {}", hello.node)));
         }
+        if hello.newest_level < FLOOR {
+            return Err(self.refuse_too_old(peer, hello.newest_level));
+        }
         if began_differently(self.store.incarnation(), hello.incarnation) {
             let why = "it was restored from another backup than this node, or with other members or options. Empty the \
                        odd node's data directory but for its key, and restore it like the others";
@@ -198,6 +215,16 @@ impl Peers {
         session.greeted.insert(peer);
         session.levels.insert(peer, hello.newest_level);
         Ok(())
+    }
+
+    fn refuse_too_old(&self, peer: NodeId, newest_level: u32) -> Error {
+        let why = too_old(peer);
+        let mut session = self.session();
+        session.greeted.remove(&peer);
+        if session.levels.insert(peer, newest_level) != Some(newest_level) {
+            tracing::error!("{why}");
+        }
+        Error::Setup(why)
     }
 
     async fn record(&self, peer: NodeId, incarnation: u128) -> Result<(), Error> {

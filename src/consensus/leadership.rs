@@ -1,7 +1,7 @@
 //! Watches Raft: who leads, who is a member, when to take a snapshot, which errors are fatal.
 //!
 //! [`Leadership::Leading`] is reported only after the first entry of this term is applied, and with it everything
-//! committed before, and only while a quorum answers.
+//! committed before, only from the floor on, and only while a quorum answers.
 
 pub(super) mod election;
 pub(super) mod step_down;
@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
-use ciro_domain::NodeId;
+use ciro_domain::{NodeId, State};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{sleep, timeout};
@@ -95,7 +95,8 @@ fn leadership(context: &NodeContext, metrics: &Metrics) -> Leadership {
     let term = metrics.current_term;
     let caught_up = metrics.last_applied.is_some_and(|id| id.leader_id.term == term);
     let heard = context.quorum_age(metrics).is_some_and(|age| age <= context.options.leader_timeout());
-    if elected && caught_up && heard { Leadership::Leading { term } } else { Leadership::Following }
+    let serves = || !context.applied.read(State::is_below_floor);
+    if elected && caught_up && heard && serves() { Leadership::Leading { term } } else { Leadership::Following }
 }
 
 /// Keeps the mesh's list of members equal to that of the log.

@@ -15,7 +15,7 @@
 //!   when the leader should do that.
 //! * Membership: [`membership`], [`membership::controller`], [`membership::join_request`], [`membership::join`],
 //!   [`membership::formation`].
-//! * Upgrades: [`feature_level`].
+//! * Upgrades: [`feature_level`], [`preamble`].
 //! * Time: [`log_clock`], corrected by [`wall_clocks`]; [`timers`] for leases and elections.
 //! * Faults: [`pause_detector`] detects that this process was suspended, [`divergence`] that its state is wrong.
 //!   [`recovery`] changes the store of a stopped node.
@@ -28,7 +28,6 @@ mod codec;
 mod context;
 mod divergence;
 mod feature_level;
-mod first_entry;
 mod handle;
 mod handshake;
 mod leadership;
@@ -42,6 +41,7 @@ mod network;
 mod parents;
 mod pause_detector;
 mod pipeline;
+mod preamble;
 mod proposal;
 mod proposal_queue;
 mod propose;
@@ -86,6 +86,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_base::tasks::Tasks;
 use ciro_domain::NodeId;
+use ciro_domain::basics::feature_level::{FLOOR, FLOOR_RELEASE};
 use ciro_domain::command::Reply;
 use ciro_domain::membership::Secret;
 use ciro_mesh as mesh;
@@ -96,9 +97,12 @@ pub enum Error {
     /// No effect; safe to retry.
     #[error("no leader is known")]
     NoLeader,
-    /// No effect: the commands lack their caller, which the cluster requires by now. They are proposed again with it.
-    #[error("the feature level was raised while the commands waited")]
-    LevelRaised,
+    /// No effect: the cluster is at this level, and its leader does not raise it.
+    #[error(
+        "the cluster is at feature level {0}, and this node serves from level {FLOOR} on: take a backup through a node \
+         of {FLOOR_RELEASE}, then run `ciro-coordinator cluster feature-level --raise` on this node"
+    )]
+    BelowFloor(u32),
     /// No effect: a command needs this feature level, and the cluster is below it.
     #[error("{}", ciro_domain::basics::feature_level::needs(*.0))]
     NeedsLevel(u32),
@@ -196,8 +200,10 @@ pub struct Status {
     /// The voters' states differ, and no majority agrees.
     pub states_differ: bool,
     /// A leader is known, and this node has applied what was committed when it started and, on a leader, before its
-    /// term. In a new cluster that requires tokens, it has also applied the entry that says so.
+    /// term. Its state is not below the floor.
     pub ready: bool,
+    /// This node is below the floor, and stays there until an operator raises the level: see [`Error::BelowFloor`].
+    pub waits_for_raise: bool,
     /// Time since a leader was last heard, even if this node has not caught up with it; `None`: never.
     pub silence: Option<Duration>,
     /// How this node's clock differs from that of most members.
@@ -214,6 +220,12 @@ impl Status {
     /// Whether this node is the only member.
     pub fn is_alone(&self) -> bool {
         matches!(&*self.members, [member] if member.id == self.node)
+    }
+
+    /// Names a member that is refused for its version, and says what to do.
+    pub fn too_old_member(&self) -> Option<String> {
+        let member = self.members.iter().find(|member| member.newest_level.is_some_and(|level| level < FLOOR))?;
+        Some(handshake::too_old(member.id))
     }
 }
 
@@ -259,7 +271,8 @@ pub struct Joining {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leadership {
     Following,
-    /// Elected in this term, and everything committed before it is applied: leader duties may start.
+    /// Elected in this term, everything committed before it is applied, and the state is not below the floor: leader
+    /// duties may start.
     Leading {
         term: u64,
     },
@@ -360,7 +373,7 @@ async fn start_over(
     tasks.spawn_until_stopped("formation", membership::formation::run(client.clone()));
     tasks.spawn_until_stopped("join", membership::join::follow(client.clone()));
     tasks.spawn_until_stopped("membership", membership::controller::watch(client.clone()));
-    tasks.spawn_until_stopped("first level", feature_level::raise_new_cluster(client.clone()));
+    tasks.spawn_until_stopped("floor", feature_level::raise_to_floor(client.clone()));
     Ok(Raft { client, tasks })
 }
 

@@ -8,8 +8,6 @@ use std::io;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-#[cfg(doc)]
-use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::command::Reply;
 use ciro_domain::membership::MembershipError;
 use ciro_domain::{Digest, NodeId, Timestamp};
@@ -28,7 +26,8 @@ use super::trackers::state_hashes::Hashes;
 use super::types::{SnapshotMeta, TypeConfig, Vote};
 
 /// Protocol version. Members with different ones refuse each other, so it can not change in a rolling upgrade. A
-/// changed message gets a new kind instead, which is used from some feature level on, like [`SubmitWithCallers`].
+/// changed message gets a new kind instead, which is used from some feature level on. A kind is never used again for
+/// another message: 9 was one.
 pub(super) const VERSION: u32 = 3;
 
 /// A request, and the type of its answer.
@@ -44,7 +43,7 @@ macro_rules! frames {
             type Answer = $answer;
         })*
 
-        /// The kinds that members of the first feature level know.
+        /// All kinds.
         #[cfg(test)]
         pub(super) const KINDS: &[u8] = &[$($kind),*];
     };
@@ -59,7 +58,7 @@ frames! {
     6 SnapshotBegin => u64;
     7 SnapshotChunk => ();
     8 SnapshotEnd => SnapshotResponse<TypeConfig>;
-    9 Submit => Result<Submitted, RemoteError>;
+    24 Submit => Result<Submitted, RemoteError>;
     10 ReadIndex => Result<u64, RemoteError>;
     11 HandOver => Result<NodeId, RemoteError>;
     12 ChangeMembers => Result<Result<Changed, MembershipError>, RemoteError>;
@@ -144,24 +143,13 @@ pub(super) struct SnapshotEnd {
     pub hash: [u8; 32],
 }
 
-/// Commands from a member that does not lead. They are never forwarded again.
+/// Commands from a member that does not lead, with their callers. They are never forwarded again.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Submit {
     pub commands: Encoded,
     pub limit_ms: u64,
     /// Ids of the client requests that the commands belong to.
     pub request_ids: Vec<String>,
-}
-
-/// Replaces [`Submit`] since [`ACCESS`]: the sender knows that clients' commands carry their callers. A leader at that
-/// level refuses [`Submit`], because a member with an old state could forward what a client may not write any more.
-#[derive(Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct SubmitWithCallers(pub Submit);
-
-impl Frame for SubmitWithCallers {
-    const KIND: u8 = 24;
-    type Answer = <Submit as Frame>::Answer;
 }
 
 #[derive(Serialize, Deserialize)]
@@ -240,11 +228,11 @@ pub(super) struct MemberHealth {
     pub sound: bool,
 }
 
-/// Asks for hashes of past states. Sent at every feature level: an older build refuses it, which does no harm.
+/// Asks for hashes of past states.
 #[derive(Serialize, Deserialize)]
 pub(super) struct StateHashRequest {}
 
-/// Asks for the time. An older build refuses it, as with [`StateHashRequest`].
+/// Asks for the time.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ClockRequest {}
 
@@ -264,7 +252,7 @@ pub(super) enum RemoteError {
 impl From<Error> for RemoteError {
     fn from(error: Error) -> Self {
         match error {
-            Error::NoLeader | Error::LevelRaised | Error::Stopping | Error::LostData(_) => Self::NoLeader,
+            Error::NoLeader | Error::BelowFloor(_) | Error::Stopping | Error::LostData(_) => Self::NoLeader,
             Error::Overloaded | Error::ClockInDoubt(_) => Self::Overloaded,
             Error::Unknown(why) => Self::Unknown(why),
             Error::Timeout => Self::Timeout,

@@ -3,12 +3,11 @@
 use std::collections::HashMap;
 
 use ciro_base::tasks::Tasks;
-use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::files::Owner;
 use ciro_domain::jobs::dependencies::EndedParent;
 use ciro_domain::jobs::messages::Submit;
 use ciro_domain::journal::kafka::IntakeItem;
-use ciro_domain::{Command, Job, JobId, State};
+use ciro_domain::{Command, Job, JobId};
 
 use crate::Unreadable;
 use crate::handle::Handle;
@@ -24,7 +23,7 @@ impl Handle {
     /// A parent is in a segment that this node cannot read now.
     pub async fn with_ended_parents(&self, mut commands: Vec<Command>) -> Result<Vec<Command>, Unreadable> {
         let has_parents = commands.iter_mut().flat_map(submissions).any(|submit| !submit.spec.parents().is_empty());
-        if !has_parents || self.read(State::level) < MARKET {
+        if !has_parents {
             return Ok(commands);
         }
         let client = self.clone();

@@ -5,7 +5,7 @@
 //! Invariants
 //!
 //! * Raft gets the answers in the order of the requests, and none after a failure.
-//! * A request may overtake the one before it, on a member of an older build or after a new connection. Its conflict
+//! * A request may overtake the one before it after a new connection. Its conflict
 //!   says nothing about the member's log, so the stream ends without it, and Raft begins again.
 
 use std::future::Future;

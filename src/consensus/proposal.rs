@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Instant;
 
-use ciro_domain::basics::feature_level::ACCESS;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::codec::Encoded;
@@ -40,7 +39,6 @@ const CANCELLED: u8 = 2;
 /// Queued or proposed commands, and the channel for their outcome.
 pub(super) struct PendingProposal {
     pub commands: Encoded,
-    pub has_callers: bool,
     pub submits: bool,
     pub urgent: bool,
     /// Continues a submission that has begun, so it waits for capacity, here and at the leader.
@@ -61,12 +59,6 @@ impl PendingProposal {
     /// Marks the proposal as sent: it may take effect from now on. False if the caller has given up.
     pub fn claim(&self) -> bool {
         self.state.compare_exchange(QUEUED, SENT, Ordering::AcqRel, Ordering::Acquire).is_ok()
-    }
-
-    /// Whether clients' commands in it lack their callers although the cluster's feature level has them. They could
-    /// come from a client that needs a token now.
-    pub fn is_outdated(&self, level: u32) -> bool {
-        !self.has_callers && level >= ACCESS
     }
 
     /// Marks the proposal as queued again: it certainly had no effect.

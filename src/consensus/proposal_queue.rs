@@ -52,9 +52,6 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(100);
 /// Commands to propose together.
 pub(super) struct CommandBatch {
     pub commands: Encoded,
-    /// Whether no client's command lacks its caller. A member that does not know the feature level with callers yet
-    /// sends commands without them.
-    pub has_callers: bool,
     /// Whether new jobs are among them, which a full disk refuses.
     pub submits: bool,
     /// Whether a client waits for their effect.
@@ -97,7 +94,7 @@ impl ProposalQueue {
         waits_for_capacity: bool,
     ) -> Result<Committed, Error> {
         let begun = clock::instant();
-        let CommandBatch { commands, has_callers, submits, urgent } = batch;
+        let CommandBatch { commands, submits, urgent } = batch;
         let permits = self.reserve(&commands, limit, waits_for_capacity).await?;
         let (reply, answer) = oneshot::channel();
         let state = Arc::new(AtomicU8::new(QUEUED));
@@ -105,7 +102,6 @@ impl ProposalQueue {
         let request = request::current();
         let proposal = PendingProposal {
             commands,
-            has_callers,
             submits,
             urgent,
             waits_for_capacity,
@@ -243,7 +239,6 @@ mod tests {
         let (reply, answer) = oneshot::channel();
         let proposal = PendingProposal {
             commands: Encoded::default(),
-            has_callers: true,
             submits: false,
             urgent,
             waits_for_capacity: false,

@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use ciro_base::clock;
 use ciro_base::telemetry::metrics;
-use ciro_domain::basics::feature_level::ACCESS;
-use ciro_domain::{NodeId, State, Timestamp};
+use ciro_domain::Timestamp;
 use ciro_mesh::Lane;
 use ciro_storage as storage;
 use openraft::impls::ProgressResponder;
@@ -17,11 +16,11 @@ use tokio::time::{sleep, timeout};
 
 use super::codec::{Blob, Encoded, EncodedEntry, record};
 use super::context::{NodeContext, Route};
-use super::messages::{RemoteError, Submit, SubmitWithCallers, Submitted};
+use super::messages::{RemoteError, Submit, Submitted};
 use super::proposal::PendingProposal;
 use super::transport::{Failure, jitter};
 use super::types::{Metrics, WriteError, Written};
-use super::{Committed, Error, first_entry, wall_clocks};
+use super::{Committed, Error, preamble, wall_clocks};
 
 /// How long to wait for the answer to a forwarded batch after the leader was replaced. A dead leader never answers.
 const REPLACED_LEADER_WAIT: Duration = Duration::from_millis(15);
@@ -47,12 +46,10 @@ enum Outcome {
 pub(super) async fn deliver(context: &NodeContext, batch: Vec<PendingProposal>) {
     let mut waiting = batch;
     loop {
-        let (route, level) = (context.route(), context.applied.read(State::level));
+        let route = context.route();
         let mut sent = Vec::new();
         for proposal in std::mem::take(&mut waiting) {
-            if proposal.is_outdated(level) {
-                proposal.answer(Err(Error::LevelRaised));
-            } else if !proposal.scope.allows(route) {
+            if !proposal.scope.allows(route) {
                 proposal.answer(Err(Error::NoLeader));
             } else if route == Route::Nowhere || proposal.claim() {
                 sent.push(proposal);
@@ -113,7 +110,7 @@ async fn propose(context: &NodeContext, term: u64, proposals: &[PendingProposal]
         Ok(Err(error)) => return refused(error),
         Err(_) => return Outcome::Retry,
     };
-    let encoded = first_entry::commands(context).and_then(|(added, level)| {
+    let encoded = preamble::commands(context).and_then(|(added, level)| {
         let commands = added.iter().chain(proposals.iter().map(|proposal| &proposal.commands));
         Ok((added.as_ref().map_or(0, |added| added.count as usize), record(level, at, commands)?))
     });
@@ -176,7 +173,7 @@ async fn forward(context: &NodeContext, route: Route, proposals: &[PendingPropos
         sleep(if context.is_handed_over() { handed_over_wait } else { REPLACED_LEADER_WAIT }).await;
     };
     let sent = tokio::select! {
-        sent = send(context, leader, frame, left) => sent,
+        sent = context.link.send(leader, Lane::Forward, &frame, left) => sent,
         () = replaced => return Outcome::Unknown(format!("the leader {leader} was replaced before it answered")),
     };
     let submitted = match sent {
@@ -195,20 +192,7 @@ async fn forward(context: &NodeContext, route: Route, proposals: &[PendingPropos
     }
 }
 
-/// Uses the message format of the cluster's feature level: a leader with an older build knows no newer one.
-async fn send(
-    context: &NodeContext,
-    leader: NodeId,
-    frame: Submit,
-    left: Duration,
-) -> Result<Result<Submitted, RemoteError>, Failure> {
-    if context.applied.read(State::level) >= ACCESS {
-        return context.link.send(leader, Lane::Forward, &SubmitWithCallers(frame), left).await;
-    }
-    context.link.send(leader, Lane::Forward, &frame, left).await
-}
-
-/// A leader whose clock is in doubt answers that it is overloaded, which members of all versions understand.
+/// A leader whose clock is in doubt answers that it is overloaded.
 fn explained(context: &NodeContext, fault: RemoteError) -> Error {
     match (fault, context.time().hold) {
         (RemoteError::Overloaded, Some(hold)) => Error::ClockInDoubt(hold),

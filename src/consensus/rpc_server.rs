@@ -8,8 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_base::clock;
 use ciro_base::telemetry::request;
-use ciro_domain::basics::feature_level::ACCESS;
-use ciro_domain::{NodeId, State};
+use ciro_domain::NodeId;
 use ciro_mesh::Lane;
 
 use super::archive::fetch;
@@ -19,7 +18,7 @@ use super::handle::{Handle, is_submit};
 use super::messages::{
     Append, Ballot, ChangeMembers, ClockRequest, ForwardedJoinRequest, Frame, HandOver, Hello, LeaseIndex,
     MemberHealthRequest, PreBallot, ReadIndex, RemoteError, SegmentRead, SnapshotBegin, SnapshotChunk, SnapshotEnd,
-    StateHashRequest, Submit, SubmitWithCallers, Submitted, Transfer, answer, read_request,
+    StateHashRequest, Submit, Submitted, Transfer, answer, read_request,
 };
 use super::proposal::Scope;
 use super::proposal_queue::CommandBatch;
@@ -126,13 +125,7 @@ async fn forwarded(client: &Handle, peer: NodeId, kind: u8, body: &[u8]) -> Resu
         Submit::KIND => {
             let request: Submit = read_request(body)?;
             note(peer, &request.request_ids, "commands forwarded to us");
-            let outdated = client.read(State::level) >= ACCESS;
-            answer::<Submit>(&if outdated { Err(RemoteError::NoLeader) } else { submit(client, request, false).await })
-        }
-        SubmitWithCallers::KIND if client.context.options.newest_level >= ACCESS => {
-            let SubmitWithCallers(request) = read_request(body)?;
-            note(peer, &request.request_ids, "commands forwarded to us");
-            answer::<SubmitWithCallers>(&submit(client, request, true).await)
+            answer::<Submit>(&submit(client, request).await)
         }
         ReadIndex::KIND => {
             let ReadIndex { limit_ms, request_id } = read_request(body)?;
@@ -187,7 +180,7 @@ fn note(peer: NodeId, request_ids: &[String], what: &str) {
     }
 }
 
-async fn submit(client: &Handle, request: Submit, has_callers: bool) -> Result<Submitted, RemoteError> {
+async fn submit(client: &Handle, request: Submit) -> Result<Submitted, RemoteError> {
     if !client.proposals.admits(Scope::Here) {
         return Err(RemoteError::NoLeader);
     }
@@ -195,7 +188,7 @@ async fn submit(client: &Handle, request: Submit, has_callers: bool) -> Result<S
     let submits = commands.iter().any(is_submit);
     drop(commands);
     client.check_room(submits)?;
-    let batch = CommandBatch { commands: request.commands, has_callers, submits, urgent: true };
+    let batch = CommandBatch { commands: request.commands, submits, urgent: true };
     let committed = client.proposals.submit(batch, Scope::Here, limit(request.limit_ms), false).await?;
     Ok(Submitted { index: committed.index, term: committed.term, replies: committed.replies })
 }

@@ -34,7 +34,7 @@ use super::trackers::snapshots::Snapshots;
 use super::trackers::trusted::Trusted;
 use super::transport::Transport;
 use super::{
-    Error, Leadership, Options, divergence, first_entry, leadership, membership, pause_detector, recovery, wall_clocks,
+    Error, Leadership, Options, divergence, leadership, membership, pause_detector, preamble, recovery, wall_clocks,
 };
 
 /// How long a new node looks for peers that know its identity before it helps to form a cluster.
@@ -107,7 +107,6 @@ pub(super) async fn open(
         leadership: watch::Sender::new(Leadership::Following),
         failure,
         recovered: false.into(),
-        is_founding: pristine.into(),
         tokens_ahead,
         tasks: tasks.clone(),
         heard: Default::default(),
@@ -133,7 +132,7 @@ fn open_and_scan(
     tasks: &Tasks,
 ) -> std::io::Result<((LogStore, Machine, Directory), bool)> {
     let files = open_files(store, newest_level, noted, tasks)?;
-    let tokens_ahead = first_entry::is_ahead(&files.0, files.1.applied().read(State::applied), newest_level)?;
+    let tokens_ahead = preamble::is_ahead(&files.0, files.1.applied().read(State::applied), newest_level)?;
     Ok((files, tokens_ahead))
 }
 

@@ -11,7 +11,7 @@ use super::context::NodeContext;
 use super::leadership::election;
 use super::trackers::followers;
 use super::types::Metrics;
-use super::{Leadership, Member, NodeSummary, Role, Status, first_entry, wall_clocks};
+use super::{Leadership, Member, NodeSummary, Role, Status, wall_clocks};
 
 /// The summary in every API response. Copies nothing that grows with the cluster.
 pub(super) fn summary(context: &NodeContext) -> NodeSummary {
@@ -41,7 +41,7 @@ pub(super) fn status(context: &NodeContext) -> Status {
     let NodeSummary { node, role, term, leader, staleness_ms } = summary_from(context, &metrics);
     let leading = metrics.state == ServerState::Leader;
     let caught_up = !leading || *context.leadership.borrow() != Leadership::Following;
-    let is_recovered = context.recovered.load(Ordering::Acquire) && !first_entry::is_due(context);
+    let is_recovered = context.recovered.load(Ordering::Acquire) && !context.applied.read(State::is_below_floor);
     Status {
         node,
         role,
@@ -58,6 +58,7 @@ pub(super) fn status(context: &NodeContext) -> Status {
         removed: context.removed.load(Ordering::Acquire),
         states_differ: context.states_differ.load(Ordering::Relaxed),
         ready: is_recovered && caught_up && context.has_leader(),
+        waits_for_raise: context.waits_for_raise(),
         silence: context.silence_by(&metrics),
         candidacy: election::candidacy(context),
         forming: context.formation.waiting.lock().clone(),

@@ -19,7 +19,7 @@ impl Options {
         self.configured_lease().max(LEASE_MIN)
     }
 
-    /// The lease that every voter keeps, also one of an older build. Lease reads rely on no more than this.
+    /// The least lease that every voter keeps. Lease reads rely on no more than this.
     pub(crate) fn configured_lease(&self) -> Duration {
         (self.election_max / 2).max(self.heartbeat.max(Duration::from_millis(1)) + Duration::from_millis(2))
     }

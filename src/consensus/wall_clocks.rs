@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use ciro_base::clock;
 use ciro_domain::{NodeId, Timestamp};
-use ciro_mesh::{self as mesh, Lane};
+use ciro_mesh::Lane;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -54,21 +54,17 @@ pub(super) async fn confirm(context: &NodeContext) -> bool {
     }
     let ask = async |voter| (voter, ask(context, voter).await);
     let mut answers: FuturesUnordered<_> = other_voters(context).into_iter().map(ask).collect();
-    let mut has_no_other_clock = answers.is_empty();
+    if answers.is_empty() {
+        context.wall_clocks.known().accept_alone();
+        return true;
+    }
     while let Some((voter, answer)) = answers.next().await {
-        match answer {
-            Answer::Time(time, at) => {
-                context.wall_clocks.known().record(voter, Some((time, at)));
-                return context.time().is_confirmed;
-            }
-            Answer::Refused => has_no_other_clock = true,
-            Answer::Silent => {}
+        if answer.is_some() {
+            context.wall_clocks.known().record(voter, answer);
+            return context.time().is_confirmed;
         }
     }
-    if has_no_other_clock {
-        context.wall_clocks.known().accept_alone();
-    }
-    has_no_other_clock
+    false
 }
 
 fn other_voters(context: &NodeContext) -> BTreeSet<NodeId> {
@@ -78,7 +74,7 @@ fn other_voters(context: &NodeContext) -> BTreeSet<NodeId> {
 /// False if a voter did not answer.
 async fn ask_all(context: &NodeContext) -> bool {
     let voters = other_voters(context);
-    let said = join_all(voters.iter().map(async |voter| (*voter, ask(context, *voter).await.time()))).await;
+    let said = join_all(voters.iter().map(async |voter| (*voter, ask(context, *voter).await))).await;
     let all = said.iter().all(|(_, said)| said.is_some());
     let mut known = context.wall_clocks.known();
     known.retain(&voters);
@@ -88,29 +84,10 @@ async fn ask_all(context: &NodeContext) -> bool {
     all
 }
 
-enum Answer {
-    Time(Timestamp, Instant),
-    /// The voter has an older version, which does not tell its time.
-    Refused,
-    Silent,
-}
-
-impl Answer {
-    fn time(self) -> Option<(Timestamp, Instant)> {
-        match self {
-            Self::Time(time, at) => Some((time, at)),
-            Self::Refused | Self::Silent => None,
-        }
-    }
-}
-
 /// Does not use [`super::link::Link`]: see [`super::divergence`].
-async fn ask(context: &NodeContext, voter: NodeId) -> Answer {
-    let Ok(question) = messages::request(&ClockRequest {}) else { return Answer::Silent };
-    match context.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await {
-        Ok(answer) => messages::read_answer::<ClockRequest>(&answer)
-            .map_or(Answer::Refused, |time| Answer::Time(time, clock::instant())),
-        Err(mesh::Error::Refused { .. }) => Answer::Refused,
-        Err(_) => Answer::Silent,
-    }
+async fn ask(context: &NodeContext, voter: NodeId) -> Option<(Timestamp, Instant)> {
+    let question = messages::request(&ClockRequest {}).ok()?;
+    let answer = context.transport.request(voter, Lane::Forward, question, ASK_LIMIT).await.ok()?;
+    let time = messages::read_answer::<ClockRequest>(&answer).ok()?;
+    Some((time, clock::instant()))
 }

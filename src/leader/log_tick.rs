@@ -28,7 +28,7 @@ impl PeriodicDuty for LogTick {
         let client = &term.context.client;
         let now = client.log_now();
         let is_due = |state: &State| state.needs_tick(now) || (state.now().0 > 0 && now.since(state.now()) > IDLE_MS);
-        if client.doubted_time().is_some() || !(client.needs_first_entry() || client.read(is_due)) {
+        if client.doubted_time().is_some() || !client.read(is_due) {
             return Ok(());
         }
         client.append_tick(term.number, COMMIT_LIMIT).await

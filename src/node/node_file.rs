@@ -42,8 +42,13 @@ pub(super) async fn announce(file: NodeFile, dir: PathBuf, client: consensus::Ha
     withdraw(&dir);
     let begun = clock::instant();
     let catch_up = async {
-        until(&client, |status| status.ready || (status.leader.is_none() && begun.elapsed() > LEADER_WAIT)).await;
+        let is_leaderless = |status: &consensus::Status| status.leader.is_none() && begun.elapsed() > LEADER_WAIT;
+        until(&client, |status| status.ready || status.waits_for_raise || is_leaderless(&status)).await;
         telemetry::notify_ready();
+        let status = client.status();
+        if status.waits_for_raise {
+            warn!("{}", consensus::Error::BelowFloor(status.level));
+        }
         until(&client, |status| status.ready).await;
     };
     telemetry::start_phase("leader", catch_up).await;

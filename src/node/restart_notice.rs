@@ -6,7 +6,7 @@
 //! notice. Other nodes forward it to the workers, which close connections that are older than this process, and dial
 //! again.
 //!
-//! Only members send it. Announcements of other nodes are ignored, and members of earlier versions block their sender.
+//! Only members send it. Announcements of other nodes are ignored.
 //!
 //! Gossip may be lost. So the notice is repeated a few times, also because at first no peer may be connected, and a
 //! worker may have lost the other nodes too.

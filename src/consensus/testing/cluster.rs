@@ -52,7 +52,7 @@ pub fn options() -> Options {
         keep_entries: 1_000,
         inflight: 4_096,
         min_free_bytes: 0,
-        newest_level: ciro_domain::basics::feature_level::FIRST,
+        newest_level: ciro_domain::basics::feature_level::NEWEST,
         lease_reads: false,
         new_cluster_requires_tokens: false,
         new_cluster_is_closed: false,
@@ -139,7 +139,7 @@ impl Cluster {
     /// Commits a command of an earlier leader, whose clock showed `at`.
     pub async fn submit_as_earlier_leader(&self, at: Timestamp, command: &Command) {
         let encoded = Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
-        let proposal = EncodedEntry(Blob(record(feature_level::FIRST, at, [&encoded].into_iter()).unwrap()));
+        let proposal = EncodedEntry(Blob(record(feature_level::NEWEST, at, [&encoded].into_iter()).unwrap()));
         let (leader, _) = self.leader().await;
         self.client(leader).context.raft.client_write(proposal).await.unwrap();
     }

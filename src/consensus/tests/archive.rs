@@ -258,7 +258,7 @@ fn machine(dir: &Path, tasks: &Tasks) -> (Directory, Machine) {
 fn apply(machine: &mut Machine, index: u64, commands: &[Command]) {
     let part = |command| Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
     let parts: Vec<Encoded> = commands.iter().map(part).collect();
-    let record = record(feature_level::FIRST, Timestamp(index), parts.iter()).unwrap();
+    let record = record(feature_level::NEWEST, Timestamp(index), parts.iter()).unwrap();
     let payload = EntryPayload::Normal(EncodedEntry(Blob(record)));
     let entry = Entry { log_id: LogId::new(LogTerm::new(1), index), payload };
     machine.apply_one(entry, clock::instant()).unwrap();

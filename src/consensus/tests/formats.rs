@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
-use ciro_domain::basics::feature_level::FIRST;
 use ciro_domain::membership::MembershipError;
 use ciro_domain::{Applied, Command, Digest, JobId, NodeId, PeerId, Rejection, Timestamp};
 use openraft::Membership;
@@ -29,6 +28,9 @@ use crate::messages::{
 use crate::raft_messages::{Appended, VoteWanted};
 use crate::trackers::state_hashes::Hashes;
 use crate::types::{Entry, LogId, SnapshotMeta, TypeConfig, Vote};
+
+/// The samples were written at this level.
+const FIRST: u32 = 1;
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/formats/level1.txt");
 

@@ -1,16 +1,14 @@
-//! Builds with two feature levels in one cluster: upgrades, and downgrades where they are possible.
+//! Feature levels: the raise to the floor, members that are too old, and two builds in one cluster.
 
 use std::time::Duration;
 
-use ciro_base::caller;
-use ciro_domain::access::{AccessCommand, Caller, Identity};
-use ciro_domain::basics::feature_level::{ACCESS, FIRST, NEWEST};
-use ciro_domain::{Applied, Command, NodeId};
+use ciro_domain::apply::Position;
+use ciro_domain::basics::feature_level::{FLOOR, NEWEST};
+use ciro_domain::{LogEntry, NodeId, State, Timestamp};
 
-use crate::Error;
 use crate::feature_level::Raised;
-use crate::messages::{Submit, SubmitWithCallers};
-use crate::testing::cluster::{Cluster, LIMIT, has, steady, submission, wait_until};
+use crate::testing::cluster::{Cluster, LIMIT, has, open_store, steady, submission, wait_until};
+use crate::{Error, Leadership, Options, found};
 
 /// Stops a node and restarts it as a build that supports levels up to `newest`.
 async fn rebuilt(cluster: &mut Cluster, node: NodeId, newest: u32) {
@@ -28,75 +26,117 @@ async fn write(cluster: &Cluster, n: u64) {
     }
 }
 
-/// Writes a command that only the newer level has.
-async fn note(cluster: &Cluster) {
-    let caller = Caller { identity: Identity::Anonymous, address: None };
-    let note = Command::Access(AccessCommand::Note { action: "test".to_owned(), target: String::new() });
-    let (leader, _) = cluster.leader().await;
-    let noted = caller::scope(caller, cluster.client(leader).submit(note, LIMIT)).await;
-    assert_eq!(noted.unwrap().1, Ok(Applied::Access));
+fn level(cluster: &Cluster, node: NodeId) -> u32 {
+    cluster.client(node).read(State::level)
 }
 
-fn level(cluster: &Cluster, node: NodeId) -> u32 {
-    cluster.client(node).read(ciro_domain::State::level)
+/// Three stopped nodes whose state is at the first level, and has job 0. Its last entry was written at `at`.
+async fn old_cluster(at: Timestamp) -> Cluster {
+    let cluster = Cluster::stopped(3, steady());
+    let mut state = State::default();
+    state.apply(Position { index: 1, term: 1 }, &LogEntry { at, commands: vec![submission(0)] });
+    for node in &cluster.ids {
+        let store = open_store(&cluster.dir(*node), *node).await;
+        found(&store, *node, &cluster.options.initial_members, &state).await.unwrap();
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_cluster_is_raised_to_the_floor_before_anything_else_and_no_further() {
+    let mut cluster = old_cluster(ciro_base::clock::now()).await;
+    for node in cluster.ids.clone() {
+        cluster.start(node).await.unwrap();
+    }
+    let (leader, _) = cluster.leader().await;
+    assert_eq!(level(&cluster, leader), FLOOR, "leader duties start below the floor");
+    write(&cluster, 1).await;
+    cluster.converge().await;
+    for node in cluster.running() {
+        assert_eq!(cluster.client(node).read(|state| (state.level(), has(state, 0))), (FLOOR, true));
+    }
+    cluster.shutdown().await;
+}
+
+/// The leader writes nothing for a minute, because its clock is years ahead of the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn below_the_floor_no_node_is_ready_or_leads_and_no_command_is_taken() {
+    let mut cluster = old_cluster(Timestamp(1_000)).await;
+    for node in cluster.ids.clone() {
+        cluster.start(node).await.unwrap();
+    }
+    let clients = Vec::from_iter(cluster.running().into_iter().map(|node| cluster.client(node)));
+    wait_until("all know a leader", || clients.iter().all(|client| client.context.has_leader())).await;
+    for client in clients {
+        let refused = client.submit(submission(1), Duration::from_millis(300)).await;
+        assert!(matches!(refused, Err(Error::ClockInDoubt(_) | Error::Timeout)), "{refused:?}");
+        assert!(client.read(State::is_below_floor) && !client.status().ready);
+        assert_eq!(*client.leadership().borrow(), Leadership::Following);
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_before_the_floor_is_refused_by_name_and_gets_no_entry() {
+    let mut cluster = old_cluster(ciro_base::clock::now()).await;
+    let ids = cluster.ids.clone();
+    for node in &ids[..2] {
+        cluster.start(*node).await.unwrap();
+    }
+    write(&cluster, 1).await;
+    let (leader, _) = cluster.leader().await;
+    cluster.options.newest_level = FLOOR - 1;
+    cluster.start(ids[2]).await.unwrap();
+    let refusal = || cluster.client(leader).status().too_old_member();
+    wait_until("the leader names the member", || refusal().is_some()).await;
+    let said = refusal().unwrap();
+    assert!(said.contains(&ids[2].to_string()) && said.contains("install ciro-coordinator"), "{said}");
+    cluster.client(leader).submit(submission(2), LIMIT).await.unwrap().1.unwrap();
+    assert_eq!(cluster.client(ids[2]).status().last_log, 1, "the old member's log has grown");
+
+    rebuilt(&mut cluster, ids[2], NEWEST).await;
+    cluster.converge().await;
+    assert!(cluster.client(ids[2]).read(|state| has(state, 0) && has(state, 2)));
+    assert_eq!(cluster.client(leader).status().too_old_member(), None);
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_of_two_builds_cooperate_until_the_level_is_raised() {
-    let mut cluster = Cluster::with(3, steady()).await;
+    let mut cluster = Cluster::with(3, Options { newest_level: FLOOR, ..steady() }).await;
     let ids = cluster.ids.clone();
-    let early = Command::Access(AccessCommand::Optional);
-    assert!(matches!(cluster.client(ids[0]).submit(early, LIMIT).await, Err(Error::NeedsLevel(ACCESS))));
+    write(&cluster, 0).await;
     for (step, node) in ids[..2].iter().enumerate() {
-        rebuilt(&mut cluster, *node, ACCESS).await;
+        rebuilt(&mut cluster, *node, NEWEST).await;
         write(&cluster, step as u64 + 1).await;
     }
     // One member does not support the next level, so the level is not raised, and the others can be downgraded.
     let raised = cluster.client(ids[0]).raise_level(LIMIT).await.unwrap();
-    assert_eq!(raised, Raised::Behind { next: ACCESS, members: vec![(ids[2], Some(FIRST))] });
-    rebuilt(&mut cluster, ids[0], FIRST).await;
+    assert_eq!(raised, Raised::Behind { next: NEWEST, members: vec![(ids[2], Some(FLOOR))] });
+    rebuilt(&mut cluster, ids[0], FLOOR).await;
     write(&cluster, 3).await;
-    cluster.converge().await;
-    assert_eq!(level(&cluster, ids[0]), FIRST);
 
     for node in [ids[0], ids[2]] {
-        rebuilt(&mut cluster, node, ACCESS).await;
+        rebuilt(&mut cluster, node, NEWEST).await;
     }
     write(&cluster, 4).await;
-    assert_eq!(
-        cluster.hub.carried::<SubmitWithCallers>(),
-        0,
-        "a message was sent that the previous build does not know"
-    );
-    let raised = cluster.client(ids[1]).raise_level(LIMIT).await.unwrap();
-    assert_eq!(raised, Raised::To(ACCESS));
+    cluster.converge().await;
+    assert_eq!(level(&cluster, ids[0]), FLOOR, "an upgrade leaves the level to the operator");
+    assert_eq!(cluster.client(ids[1]).raise_level(LIMIT).await.unwrap(), Raised::To(NEWEST));
     write(&cluster, 5).await;
     cluster.converge().await;
-    let before = cluster.hub.carried::<Submit>();
-    write(&cluster, 6).await;
-    note(&cluster).await;
-    assert_eq!(cluster.hub.carried::<Submit>(), before, "a node still forwards in the old format");
-    assert!(cluster.hub.carried::<SubmitWithCallers>() >= 2);
-    cluster.converge().await;
-    for node in &ids {
-        let (level, audited) = cluster.client(*node).read(|state| (state.level(), state.access().audited_total()));
-        assert_eq!(level, ACCESS);
-        assert_eq!(audited, 1, "a command of the new level is missing");
-    }
-    assert_eq!(cluster.client(ids[1]).raise_level(LIMIT).await.unwrap(), Raised::Newest(ACCESS));
+    assert!(ids.iter().all(|node| level(&cluster, *node) == NEWEST));
+    assert_eq!(cluster.client(ids[1]).raise_level(LIMIT).await.unwrap(), Raised::Newest(NEWEST));
     cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_previous_build_refuses_to_join_after_the_level_was_raised() {
-    let mut cluster = Cluster::with(3, crate::Options { newest_level: ACCESS, ..steady() }).await;
-    let ids = cluster.ids.clone();
+    let mut cluster = Cluster::new(3).await;
     write(&cluster, 1).await;
-    assert_eq!(cluster.client(ids[0]).reach_level(ACCESS, LIMIT).await.unwrap(), ACCESS);
-    write(&cluster, 2).await;
     let old = cluster.follower().await;
     cluster.stop(old).await;
-    cluster.options.newest_level = FIRST;
+    cluster.options.newest_level = FLOOR;
     // The old build finds out from its own log or snapshot, at the start or during the replay.
     let refused = match cluster.start(old).await {
         Err(error) => error.to_string(),
@@ -109,7 +149,7 @@ async fn the_previous_build_refuses_to_join_after_the_level_was_raised() {
     assert!(refused.contains("start the newer build"), "{refused}");
     write(&cluster, 3).await;
 
-    cluster.options.newest_level = ACCESS;
+    cluster.options.newest_level = NEWEST;
     cluster.start(old).await.unwrap();
     cluster.converge().await;
     write(&cluster, 4).await;
@@ -118,11 +158,9 @@ async fn the_previous_build_refuses_to_join_after_the_level_was_raised() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_of_a_newer_level_is_read_by_builds_that_support_it() {
-    let mut cluster = Cluster::with(3, crate::Options { newest_level: ACCESS, ..steady() }).await;
-    let (ids, late) = (cluster.ids.clone(), cluster.follower().await);
-    assert_eq!(cluster.client(ids[0]).reach_level(ACCESS, LIMIT).await.unwrap(), ACCESS);
+    let mut cluster = Cluster::new(3).await;
+    let late = cluster.follower().await;
     cluster.converge().await;
-    note(&cluster).await;
     cluster.kill(late).await;
     let (leader, _) = cluster.leader().await;
     for n in 0..50 {
@@ -134,7 +172,7 @@ async fn a_snapshot_of_a_newer_level_is_read_by_builds_that_support_it() {
     raft.trigger().purge_log(cluster.client(leader).status().snapshot).await.unwrap();
     wait_until("a purged log", || cluster.client(leader).status().purged > 50).await;
 
-    cluster.options.newest_level = FIRST;
+    cluster.options.newest_level = FLOOR;
     let refused = match cluster.start(late).await {
         Err(error) => error,
         Ok(()) => tokio::time::timeout(LIMIT, cluster.raft(late).failed()).await.unwrap(),
@@ -144,33 +182,23 @@ async fn a_snapshot_of_a_newer_level_is_read_by_builds_that_support_it() {
         cluster.kill(late).await;
     }
 
-    cluster.options.newest_level = ACCESS;
+    cluster.options.newest_level = NEWEST;
     cluster.start(late).await.unwrap();
     cluster.converge().await;
-    assert!(cluster.client(late).read(|state| has(state, 49) && state.access().audited_total() == 1));
+    assert!(cluster.client(late).read(|state| has(state, 49)));
     tokio::time::timeout(Duration::from_secs(60), cluster.shutdown()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_takes_the_newest_level_that_all_founders_support() {
-    for last in [ACCESS, NEWEST] {
-        let mut cluster = Cluster::stopped(3, crate::Options { newest_level: NEWEST, ..steady() });
+async fn a_new_cluster_starts_at_the_newest_level_unless_a_running_founder_lacks_it() {
+    for second in [FLOOR, NEWEST] {
+        let mut cluster = Cluster::stopped(3, steady());
         let ids = cluster.ids.clone();
-        for node in &ids[..2] {
-            cluster.start(*node).await.unwrap();
-        }
-        write(&cluster, 1).await;
-        let reached = cluster.client(ids[0]).reach_level(NEWEST, LIMIT).await.unwrap();
-        assert_eq!(reached, FIRST, "the third founder may have an older build");
-
-        cluster.options.newest_level = last;
-        cluster.start(ids[2]).await.unwrap();
-        wait_until("all nodes are at the common level", || ids.iter().all(|node| level(&cluster, *node) == last)).await;
-
-        rebuilt(&mut cluster, ids[2], NEWEST).await;
-        write(&cluster, 2).await;
-        let reached = cluster.client(ids[2]).reach_level(NEWEST + 1, LIMIT).await.unwrap();
-        assert_eq!(reached, last, "an upgrade leaves the level to the operator");
+        cluster.start(ids[0]).await.unwrap();
+        cluster.options.newest_level = second;
+        cluster.start(ids[1]).await.unwrap();
+        let (leader, _) = cluster.leader().await;
+        assert_eq!(level(&cluster, leader), second);
         cluster.shutdown().await;
     }
 }

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_domain::basics::feature_level::FIRST;
+use ciro_domain::basics::feature_level::NEWEST;
 use ciro_domain::command::Reply;
 use ciro_domain::{Digest, NodeId, PeerId, State};
 use openraft::async_runtime::WatchReceiver as _;
@@ -337,7 +337,7 @@ impl World {
         });
         let Some(now) = self.time_of(incarnation.node()) else { return };
         let commands = Encoded { count: 1, bytes: Blob(encode(&submission(job)).unwrap().into()) };
-        let data = EncodedEntry(Blob(record(FIRST, now, [commands].iter()).unwrap()));
+        let data = EncodedEntry(Blob(record(NEWEST, now, [commands].iter()).unwrap()));
         let written = Runtime::timeout(LIMIT, raft.client_write(data)).await;
         let Some(response) = written.ok().and_then(Result::ok).filter(|_| !incarnation.is_over()) else { return };
         assert!(matches!(response.data[..], [Ok(_)]), "{:?}", response.data);

@@ -221,12 +221,7 @@ async fn the_proposal_queue_is_also_bounded_in_bytes() {
     let limit = Duration::from_secs(3);
     let submit = |_| {
         let commands = Encoded { count: 1, bytes: Blob(bytes.clone()) };
-        client.proposals.submit(
-            CommandBatch { commands, has_callers: true, submits: true, urgent: true },
-            Scope::Anywhere,
-            limit,
-            false,
-        )
+        client.proposals.submit(CommandBatch { commands, submits: true, urgent: true }, Scope::Anywhere, limit, false)
     };
     let results = futures::future::join_all((0..140).map(submit)).await;
     let refused = results.iter().filter(|result| matches!(result, Err(Error::Overloaded))).count();

@@ -84,7 +84,7 @@ fn raft_options(initial_members: Vec<String>) -> consensus::Options {
         keep_entries: 1_000,
         inflight: 8_192,
         min_free_bytes: 0,
-        newest_level: ciro_domain::basics::feature_level::FIRST,
+        newest_level: ciro_domain::basics::feature_level::NEWEST,
         lease_reads: false,
         new_cluster_requires_tokens: false,
         new_cluster_is_closed: false,

@@ -85,7 +85,8 @@ impl Plan {
         let part = |command: &Command| Encoded { count: 1, bytes: Blob(encode(command).unwrap().into()) };
         let parts: Vec<Encoded> = commands.iter().map(part).collect();
         let data = EncodedEntry(Blob(
-            record(ciro_domain::basics::feature_level::FIRST, Timestamp(1_000_000 + self.index), parts.iter()).unwrap(),
+            record(ciro_domain::basics::feature_level::NEWEST, Timestamp(1_000_000 + self.index), parts.iter())
+                .unwrap(),
         ));
         Entry { log_id: log_id(self.term, self.index), payload: EntryPayload::Normal(data) }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ciro_domain::State;
 use ciro_domain::apply::Position;
-use ciro_domain::basics::feature_level::FIRST;
+use ciro_domain::basics::feature_level::NEWEST;
 use ciro_domain::command::Reply;
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -181,7 +181,7 @@ impl Machine {
         let mut replies = Vec::new();
         match entry.payload {
             EntryPayload::Blank => self.state.skip(position),
-            EntryPayload::Normal(proposal) => replies = self.state.apply(position, &proposal.record(FIRST)?),
+            EntryPayload::Normal(proposal) => replies = self.state.apply(position, &proposal.record(NEWEST)?),
             EntryPayload::Membership(membership) => {
                 let nodes = membership.nodes().map(|(node, address)| (*node, address.clone())).collect();
                 self.state.set_raft_members(position, membership.get_joint_config(), &nodes);

@@ -1,14 +1,19 @@
-//! The first log entry of a new cluster.
+//! The commands that a leader puts before all others while its state is below the floor.
 //!
-//! It requires tokens ([`super::Options::new_cluster_requires_tokens`]) and closes the cluster for unknown workers
-//! ([`super::Options::new_cluster_is_closed`]) before any other command is applied, so that the cluster is never open
-//! for a moment. Every entry that is proposed before the first one is applied begins with the same commands; repeating
-//! them changes nothing.
+//! They raise an older cluster to the floor, and a new one to the newest level. In a new cluster they also require
+//! tokens ([`super::Options::new_cluster_requires_tokens`]) and close it for unknown workers
+//! ([`super::Options::new_cluster_is_closed`]), so that it is never open for a moment.
+//!
+//! Invariants
+//!
+//! * No command that this build proposes is applied below the floor. Every entry that is proposed before the first of
+//!   them is applied begins with a preamble, and repeating one changes nothing.
+//! * The whole raise is one entry, so a crash leaves the old level or the floor.
 
 use std::io;
 
 use ciro_domain::access::AccessCommand;
-use ciro_domain::basics::feature_level::ACCESS;
+use ciro_domain::basics::feature_level::FLOOR;
 use ciro_domain::{Command, NodeId, State};
 use openraft::EntryPayload;
 
@@ -18,23 +23,32 @@ use super::log_store::LogStore;
 
 /// The commands that the next log entry must begin with, and its feature level.
 pub(super) fn commands(context: &NodeContext) -> io::Result<(Option<Encoded>, u32)> {
-    let level = context.applied.read(State::level);
-    if !is_due(context) {
+    let (level, is_new) = context.applied.read(|state| (state.level(), state.cluster_id() == 0));
+    if level >= FLOOR {
         return Ok((None, level));
     }
-    let require = context.options.new_cluster_requires_tokens.then_some(AccessCommand::Require { trial_ms: None });
-    let close = context.options.new_cluster_is_closed.then_some(AccessCommand::CloseAdmission);
-    let rules = require.into_iter().chain(close).map(Command::Access);
-    let commands = std::iter::once(Command::RaiseLevel { to: ACCESS }).chain(rules);
-    let encoded = commands.map(|command| encode(&command)).collect::<io::Result<Vec<_>>>()?;
+    let to = if is_new { first_level(context) } else { FLOOR };
+    let mut commands = context.applied.read(|state| state.raises_to(to));
+    if is_new {
+        commands.extend(first_rules(context));
+    } else {
+        tracing::info!(from = level, to, "raising the feature level");
+    }
+    let encoded = commands.iter().map(encode).collect::<io::Result<Vec<_>>>()?;
     let count = encoded.len().try_into().map_err(io::Error::other)?;
-    Ok((Some(Encoded { count, bytes: Blob(encoded.concat().into()) }), ACCESS))
+    Ok((Some(Encoded { count, bytes: Blob(encoded.concat().into()) }), to))
 }
 
-/// Whether this is a new cluster whose first entry has rules, and is still missing.
-pub(super) fn is_due(context: &NodeContext) -> bool {
-    let has_rules = context.options.new_cluster_requires_tokens || context.options.new_cluster_is_closed;
-    has_rules && context.applied.read(State::cluster_id) == 0
+/// The newest level, unless a founder that this node has met runs the previous release.
+fn first_level(context: &NodeContext) -> u32 {
+    let of_founders = context.sources(None).into_iter().filter_map(|founder| context.newest_level_of(founder));
+    of_founders.fold(context.options.newest_level, u32::min).max(FLOOR)
+}
+
+fn first_rules(context: &NodeContext) -> impl Iterator<Item = Command> {
+    let require = context.options.new_cluster_requires_tokens.then_some(AccessCommand::Require { trial_ms: None });
+    let close = context.options.new_cluster_is_closed.then_some(AccessCommand::CloseAdmission);
+    require.into_iter().chain(close).map(Command::Access)
 }
 
 /// Whether nothing was applied yet, or only entries from before the node was admitted to its cluster. A later one may
