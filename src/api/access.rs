@@ -38,7 +38,6 @@ pub use transport::PlainHttp;
 use ciro_base::{caller, clock};
 use ciro_consensus as consensus;
 use ciro_domain::access::{AccessError, Caller, Identity, Premises, Right, Shown, TicketRefusal, Token, TokenSecret};
-use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::jobs::job::Source;
 use ciro_domain::{State, Timestamp};
 
@@ -294,9 +293,7 @@ async fn caller_of(
 async fn look_up_if_unknown(api: &Api, address: Option<IpAddr>, shown: Shown, need: Need) -> Result<(), Problem> {
     let is_missed = |state: &State| {
         let is_needed = need == Need::AlwaysAdmin || (state.requires_tokens() && need != Need::Open);
-        is_needed
-            && state.level() >= ACCESS
-            && state.access().proved(shown, state.now()) == Err(AccessError::TokenUnknown)
+        is_needed && state.access().proved(shown, state.now()) == Err(AccessError::TokenUnknown)
     };
     if api.client().read(is_missed) {
         count_wrong_secret(api, address)?;

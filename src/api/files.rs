@@ -9,7 +9,6 @@ mod verify;
 use std::ops::Range;
 
 use ciro_domain::access::Right;
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::files::{File, FileCommand, FileError, FileKey, FileRef, Kind, Owner, Place};
 use ciro_domain::{Digest, Rejection};
 use ciro_files::Error;
@@ -96,8 +95,7 @@ pub async fn body(
     let is_taken = range == (0..file.size) && key.owner == Owner::of(request.caller.source);
     let arrival =
         (is_taken && file.kind == Kind::Output && !file.is_spare).then(|| request.connection.arrival.expect());
-    let is_final = request.is_for_model && api.client().read(|state| state.follows(Rule::WholeAnswers));
-    let command = if is_final { FileCommand::Delivered(key) } else { FileCommand::Downloaded(key) };
+    let command = if request.is_for_model { FileCommand::Delivered(key) } else { FileCommand::Downloaded(key) };
     let mut parts = api.context.files.read(key, file, range);
     let first = parts.next().await.transpose()?;
     let shared = api.clone();

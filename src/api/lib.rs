@@ -92,8 +92,7 @@ use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::gauges::Gauges;
 use ciro_consensus as consensus;
 use ciro_domain::access::AccessCommand;
-use ciro_domain::basics::feature_level::ACCESS;
-use ciro_domain::{Applied, Command, NodeId, State, Timestamp};
+use ciro_domain::{Applied, Command, NodeId, Timestamp};
 use ciro_mesh as mesh;
 use ciro_submission::{Callbacks, SubmissionLimits, decode, json_format};
 
@@ -285,11 +284,8 @@ impl Api {
     }
 
     /// Adds an action to the audit that is no command of its own. Call this first: if it fails, the action must not be
-    /// done. Below the feature level of the audit nothing is written.
+    /// done.
     async fn note(&self, action: &str, target: String) -> Result<(), Problem> {
-        if self.client().read(State::level) < ACCESS {
-            return Ok(());
-        }
         self.write(Command::Access(AccessCommand::Note { action: action.to_owned(), target })).await.map(drop)
     }
 

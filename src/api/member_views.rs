@@ -2,7 +2,7 @@
 //! of the others.
 //!
 //! Members are asked only while somebody looks. The question has the asker's own view, so the others know its URL
-//! before it dies and its page turns to them. A member of an older version refuses the question.
+//! before it dies and its page turns to them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

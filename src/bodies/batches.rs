@@ -36,8 +36,7 @@ pub struct Compared {
     /// that waits, the default of `max_price` counts too.
     pub same: bool,
     /// Whether the job has completed, and differs at most in time limits, prices, priority, retries and tags.
-    #[schema(value_type = bool)]
-    pub same_output: Option<bool>,
+    pub same_output: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

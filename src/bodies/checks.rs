@@ -1,6 +1,5 @@
 //! The check of a job, as clients see it. Nothing here shows a held output or its digest.
 
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::basics::plural::{counted, counted_as};
 use ciro_domain::trust::check::{Checking, Judge, LotReport};
 use ciro_domain::trust::lots::{IDLE_MS, Lot, LotId, STUCK_MS};
@@ -102,10 +101,7 @@ pub fn awaited(state: &State, job: &Job) -> Option<String> {
             format!("a sample is checked when the lot is full, or the worker has been idle for {} s", IDLE_MS / 1_000)
         }
     };
-    let ends = match state.follows(Rule::EarlyChecks) {
-        true => format!(", and ends if its check finds no worker for {} minutes", STUCK_MS / 60_000),
-        false => String::new(),
-    };
+    let ends = format!(", and ends if its check finds no worker for {} minutes", STUCK_MS / 60_000);
     let cancelled =
         job.error.as_ref().map(|_| format!("; the job was cancelled, but completes if the lot passes{ends}"));
     let cancelled = cancelled.unwrap_or_default();

@@ -40,7 +40,7 @@ pub struct StatusBody {
     #[schema(format = DateTime)]
     pub started_at: String,
     pub uptime_secs: u64,
-    /// The token in which jobs are paid. Null without a chain, and below feature level 4.
+    /// The token in which jobs are paid. Null without a chain.
     pub currency: Option<CurrencyBody>,
     /// The currency that the operator has named. It labels amounts while `currency` is null.
     pub unit: Option<CurrencyBody>,

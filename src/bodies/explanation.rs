@@ -120,7 +120,7 @@ pub struct WorkerFit {
     #[schema(nullable = false)]
     pub gpus: Option<GpusBody>,
     /// Only for the few eligible workers that were asked. One that skips the job has the misfit own_rules, whose `wanted`
-    /// is the code from its status. not_known: it is older than version 0.4.0, or has not answered.
+    /// is the code from its status. not_known: it has not answered.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, pattern = "^(bids|skips|not_known)$")]
     pub own_answer: Option<String>,

@@ -39,7 +39,7 @@ pub struct Copies {
 pub struct CopyBody {
     /// A member's id, `bucket`, or `parts` for a split checkpoint. Of the last two, only the existence is checked.
     pub holder: String,
-    /// missing: the member cannot get an intact copy now. unknown: it does not answer, or runs an earlier release.
+    /// missing: the member cannot get an intact copy now. unknown: it does not answer.
     #[schema(pattern = "^(intact|repaired|checking|missing|lost|unknown)$")]
     pub state: String,
 }

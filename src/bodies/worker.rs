@@ -78,10 +78,10 @@ pub struct CapabilitiesBody {
     /// The newest CUDA version that the driver supports; null if the worker declares none.
     pub cuda_version: Option<String>,
     pub tee: String,
-    /// Parts of the protocol that the worker supports beyond the first release. Empty below feature level 3.
+    /// Parts of the protocol that the worker supports.
     pub features: Vec<String>,
 
-    /// As images name it, such as amd64 or arm64. Null for older workers.
+    /// As images name it, such as amd64 or arm64. Null if the worker does not tell it.
     pub architecture: Option<String>,
 }
 

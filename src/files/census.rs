@@ -20,7 +20,7 @@ use super::Files;
 const COUNT_EVERY: Duration = Duration::from_secs(3);
 const COUNT_IN_CHANGE_EVERY: Duration = Duration::from_millis(500);
 
-/// The files that a member lacks. One of an earlier release tells of none.
+/// The files that a member lacks.
 pub(super) struct Report {
     /// Sorted.
     pub lacking: Vec<Digest>,

@@ -11,7 +11,6 @@ use ciro_base::hash::Hasher;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::metrics;
 use ciro_base::wire::{self, proto::mesh::v1 as proto};
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::files::{Copies, FileCommand, FileError, FileKey, FileRef, PARTS_MAX};
 use ciro_domain::jobs::checkpoints::history::TEXT_MAX;
 use ciro_domain::jobs::checkpoints::{ATTEMPT_ENDED, Content, Save, SaveCommand};
@@ -107,7 +106,7 @@ impl Files {
         }
     }
 
-    /// Counts a failed save, and records it with its job if the feature level allows that. False if a repeat may help.
+    /// Counts a failed save, and records it with its job. False if a repeat may help.
     async fn note_failure(&self, (worker, job, attempt, number): SaveKey, why: String) -> bool {
         let now = self.0.client.log_now();
         let is_news = |state: &State| {
@@ -121,7 +120,7 @@ impl Files {
         }
         tracing::info!(%job, attempt, %worker, why, "a checkpoint was not stored");
         let failed = command(SaveCommand::Failed { job, attempt, worker, number, why });
-        let is_noted = !self.has_history() || self.commit(failed).await.is_ok();
+        let is_noted = self.commit(failed).await.is_ok();
         metrics::checkpoints("failed", is_noted.into());
         is_noted
     }
@@ -142,10 +141,6 @@ impl Files {
         };
         self.0.client.read(is_news).is_none()
             || self.commit(command(SaveCommand::LastFailed { job, unsaved, why })).await.is_ok()
-    }
-
-    fn has_history(&self) -> bool {
-        self.0.client.read(|state| state.follows(Rule::CheckpointHistory))
     }
 
     async fn await_copy(&self, offer: Offer) -> Option<proto::FileReply> {
@@ -183,21 +178,14 @@ impl Files {
     async fn copy_checkpoint(&self, Offer { save, parts, left_out }: Offer) -> Result<(), Failure> {
         let whole = |content| command(SaveCommand::Whole { save, content, left_out: left_out.clone() });
         if parts.is_empty() {
-            let one = |copies| match self.has_history() {
-                true => whole(Content::One(copies)),
-                false => FileCommand::Save { save: save.into(), copies },
-            };
-            return self.copy_from(save.worker, save.file, one).await;
+            return self.copy_from(save.worker, save.file, |copies| whole(Content::One(copies))).await;
         }
         let lacking =
             |state: &State| Some(state.lacking_parts(state.job(save.job)?, (save.attempt, save.number), &parts));
         for part in self.0.client.read(lacking).unwrap_or_default() {
             self.copy_from(save.worker, part, |copies| command(SaveCommand::Part { save, part, copies })).await?;
         }
-        let needs_check = |state: &State| {
-            state.follows(Rule::SmallCheckpointParts) && save.file.size <= state.files().quotas().file_bytes
-        };
-        if !self.0.client.read(needs_check) {
+        if save.file.size > self.0.client.read(|state| state.files().quotas().file_bytes) {
             return Ok(self.commit(whole(Content::Parts(parts))).await?);
         }
         if self.digest_of_parts(&save, &parts).await? != save.file.sha256 {
@@ -262,9 +250,7 @@ fn failure(failure: Failure) -> proto::FileReply {
 
 fn with_fix(error: &FileError) -> String {
     let fix = match error {
-        FileError::TooLarge { .. } => {
-            "; a larger checkpoint needs feature level 5 and a worker of version 0.4.0, or a higher files.max_file_mb"
-        }
+        FileError::TooLarge { .. } => "; ask the operator for a higher files.max_file_mb",
         FileError::Full { .. } | FileError::OwnerFull { .. } => {
             "; remove files with `file remove`, or ask the operator for a higher files.store_mb"
         }
@@ -280,7 +266,7 @@ fn is_new(state: &State, Offer { save, parts, .. }: &Offer, now: ciro_domain::Ti
         return Ok(false);
     }
     let key = FileKey::of(job.source, save.file.sha256);
-    let room = if parts.is_empty() || !state.follows(Rule::CheckpointHistory) {
+    let room = if parts.is_empty() {
         state.room_for_file(key, save.file.size)
     } else {
         let lacking = state.lacking_parts(job, (save.attempt, save.number), parts);

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
-use ciro_domain::basics::feature_level::EXTENSIONS;
 use ciro_domain::files::{FileCommand, Object, Place};
 use tokio::time::sleep;
 
@@ -34,7 +33,6 @@ impl Files {
     }
 
     async fn lead(&self) {
-        self.0.client.wait_until(|state| state.level() >= EXTENSIONS).await;
         tokio::join!(
             self.copy_outputs(),
             self.copy_unstored(),

@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_base::model::answer;
 use ciro_blobs::blob_store::{self, BLOCK};
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::files::{FileCommand, FileError, FileKey, FileRef, Kind};
 use ciro_domain::jobs::messages::{Complete, Fail};
 use ciro_domain::jobs::outage_wait::OutageWaits;
@@ -187,10 +186,7 @@ impl Files {
         let finish = self.0.tasks.spawn_blocking(move || reader.finish());
         match finish.await.unwrap_or(Err(answer::Flaw::Malformed("the answer cannot be read"))) {
             Err(flaw) => return Ok(self.commit(flaw.command(result)).await?),
-            Ok(usage) if self.0.client.read(|state| state.follows(Rule::WholeAnswers)) => {
-                self.commit(usage.command(result)).await?;
-            }
-            Ok(_) => {}
+            Ok(usage) => self.commit(usage.command(result)).await?,
         }
         tries.is_whole_answer = true;
         Ok(())

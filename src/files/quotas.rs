@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use ciro_domain::basics::feature_level::EXTENSIONS;
 use ciro_domain::files::{FileCommand, Quotas};
 
 use super::{Error, Files};
@@ -33,7 +32,7 @@ impl Files {
     /// The first limit that this node has configured differently from the one in force.
     pub(super) fn differing_limit(&self) -> Option<String> {
         let own = self.0.options.quotas;
-        let used = self.0.client.read(|state| (state.level() >= EXTENSIONS).then(|| state.files().quotas()))?;
+        let used = self.0.client.read(|state| (!state.is_below_floor()).then(|| state.files().quotas()))?;
         let limits = [
             ("keep_secs", own.keep_ms / 1_000, used.keep_ms / 1_000),
             ("max_file_mb", own.file_bytes >> 20, used.file_bytes >> 20),

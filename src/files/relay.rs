@@ -4,16 +4,14 @@
 //!
 //! * Only the member with the draft has state. If it is lost, the client begins again.
 //! * The file's entry is made for the client that sent the last part, so its rights are checked as usual.
-//! * Nothing is sent below feature level 4, because earlier builds take these requests for malformed ones.
 
 use bytes::Bytes;
 use ciro_base::caller;
 use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_base::wire::proto::mesh::v1::{FileReply, UploadPart};
 use ciro_domain::access::Caller;
-use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::files::{FileKey, Kind};
-use ciro_domain::{Digest, NodeId, Rejection, State};
+use ciro_domain::{Digest, NodeId, Rejection};
 use ciro_mesh::fetch::PART_MAX;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -93,9 +91,6 @@ impl Files {
 
     /// Another member that has at least `least` bytes of the file, and their number.
     async fn find_draft(&self, file: (FileKey, u64), least: u64) -> Option<(NodeId, u64)> {
-        if self.0.client.read(State::level) < MARKET {
-            return None;
-        }
         let mesh = &self.0.mesh;
         let others: Vec<NodeId> = mesh.members().iter().copied().filter(|it| mesh.is_connected(*it)).collect();
         let ask = |member| async move { (member, self.relay(member, file, Step::Find, Bytes::new()).await) };

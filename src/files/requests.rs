@@ -1,7 +1,7 @@
 //! Answers the requests of members and workers about files.
 //!
-//! A worker gets only the files of runs that it holds, and only while their jobs allow it. Below feature level 4,
-//! secrets need a closed cluster.
+//! A worker gets only the files of runs that it holds, and only while their jobs allow it. A node below the floor
+//! serves no worker.
 
 use std::time::Duration;
 
@@ -10,8 +10,7 @@ use ciro_base::wire::proto::mesh::v1::file_request::Body;
 use ciro_base::wire::proto::mesh::v1::{FetchRange, FetchReply, FileReply, FileRequest, VerifyCopy};
 use ciro_base::{clock, wire};
 use ciro_blobs::blob_store::{Condition, Missing};
-use ciro_domain::basics::feature_level::MARKET;
-use ciro_domain::files::{File, FileKey, FileRef, Kind, Place};
+use ciro_domain::files::{File, FileKey, FileRef, Place};
 use ciro_domain::trust::check::CheckOf;
 use ciro_domain::{Digest, JobId, PeerId, State, WorkerId};
 use ciro_mesh::fetch::{PART_MAX, SENDING};
@@ -33,6 +32,7 @@ impl Files {
         let is_member = self.0.mesh.members().contains(&peer);
         let reply = match wire::decode::<FileRequest>(request)?.body? {
             Body::Read(range) => return self.serve_read(peer, is_member, &range).await.as_ref().map(wire::encode),
+            _ if !is_member && self.is_below_floor() => FileReply { code: FAILED.to_owned(), ..Default::default() },
             Body::Link(sha256) => self.answer_link(peer, wire::digest(&sha256)?).await,
             Body::Save(save) => self.answer_save(peer, &save).await?,
             Body::Copy(file) if is_member => self.answer_copy(peer, wire::file_from_proto(&file)?).await,
@@ -51,10 +51,15 @@ impl Files {
         Some(wire::encode(&reply))
     }
 
+    fn is_below_floor(&self) -> bool {
+        self.0.client.read(State::is_below_floor)
+    }
+
     async fn serve_read(&self, peer: PeerId, is_member: bool, range: &FetchRange) -> Option<FetchReply> {
         let sha256 = wire::digest(&range.sha256).filter(|_| range.length <= PART_MAX)?;
         let read = match is_member {
             true => self.read_for_member(peer, sha256, range).await,
+            false if self.is_below_floor() => Err(FAILED),
             false => self.read_for_worker(peer, sha256, range).await,
         };
         if read.is_ok() {
@@ -170,7 +175,6 @@ enum Location {
 fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, Location)> {
     let access = state.access();
     let known = state.worker(worker)?;
-    let gives_secrets = access.is_closed() || state.level() >= MARKET;
     let jobs = state.jobs_of(worker).filter(|_| access.admits(worker))?.iter().filter_map(|id| state.job(*id));
     jobs.filter(|job| job.spec.objection_to(known).is_none()).find_map(|job| {
         let key = FileKey::of(job.source, sha256);
@@ -182,7 +186,7 @@ fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, 
         }
         if job.spec.input_files().any(|file| file.sha256 == sha256) {
             let file = state.files().get(&key)?;
-            return (file.kind != Kind::Secrets || gives_secrets).then_some((file.size, Location::Stored(key, file)));
+            return Some((file.size, Location::Stored(key, file)));
         }
         let mut outputs = job.spec.output_parents().zip(job.spec.parent_outputs()?);
         let (parent, output) = outputs.find(|(_, output)| output.file.sha256 == sha256)?;

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_blobs::blob_store::BlobWriter;
 use ciro_domain::Digest;
-use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::files::FileCommand;
 use tokio::time::sleep;
 
@@ -70,7 +69,7 @@ impl Files {
         let going = self.0.tasks.spawn_blocking(unnamed_bytes).await.unwrap_or(0);
         let lacking = disk.shortfall(bytes)?.saturating_sub(going);
         if lacking > 0 {
-            if !self.0.client.read(|state| state.level() >= MARKET && state.spare_on_members(lacking).is_some()) {
+            if self.0.client.read(|state| state.spare_on_members(lacking).is_none()) {
                 return disk.check_room(bytes);
             }
             tracing::info!(bytes = lacking, "evicting spare files, because this node's disk has no room");

@@ -68,8 +68,7 @@ fn size_of(sha256: Digest) -> u64 {
 
 impl World {
     fn new(seed: u64, grace: u64) -> Self {
-        let mut setup: Vec<Command> = (2..=4).map(|to| Command::RaiseLevel { to }).collect();
-        setup.push(FileCommand::SetQuotas(QUOTAS).into());
+        let mut setup: Vec<Command> = vec![FileCommand::SetQuotas(QUOTAS).into()];
         setup.extend((1..=3).map(|n| {
             let (job_types, input_schemes) = (vec![fixtures::spec().kind], vec![SCHEME.to_owned()]);
             let capabilities =
@@ -273,18 +272,20 @@ fn play(seed: u64, grace: u64) -> [u64; 3] {
     world.seen
 }
 
-/// `CIRO_SIM_SEEDS` sets the number of seeds.
-fn seeds() -> u64 {
-    std::env::var("CIRO_SIM_SEEDS").map_or(40, |text| text.parse().unwrap())
+/// `CIRO_SIM_SEEDS` sets the number of seeds, and `CIRO_SIM_FROM` the first one.
+fn seeds() -> std::ops::Range<u64> {
+    let number = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().unwrap());
+    let first = number("CIRO_SIM_FROM", 0);
+    first..first + number("CIRO_SIM_SEEDS", 40)
 }
 
 #[test]
 fn no_file_is_lost_that_has_an_entry() {
     let seeds = seeds();
     let seen =
-        (0..seeds).map(|seed| play(seed, GRACE)).fold([0; 3], |sum, seen| [0, 1, 2].map(|at| sum[at] + seen[at]));
+        seeds.clone().map(|seed| play(seed, GRACE)).fold([0; 3], |sum, seen| [0, 1, 2].map(|at| sum[at] + seen[at]));
     println!("completed jobs, evictions, replaced voters: {seen:?}");
-    assert!(seen.iter().all(|count| *count > seeds), "{seen:?}");
+    assert!(seen.iter().all(|count| *count > seeds.end - seeds.start), "{seen:?}");
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub enum CopyState {
     /// The member could not get an intact copy now, for example for lack of room.
     Missing,
     Lost,
-    /// The member does not answer, or runs an earlier release.
+    /// The member does not answer.
     Unknown,
 }
 

@@ -34,7 +34,7 @@ const PARTS_AHEAD: usize = 16;
 /// How long a request for a part may go without progress, directly or through one member.
 const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
-/// How long a worker holds a follower's request. Members of version 0.2.0 relay none that takes [`ANSWER_LIMIT`].
+/// How long a worker holds a follower's request: less than [`ANSWER_LIMIT`].
 pub const LOG_WAIT: Duration = Duration::from_secs(2);
 /// As [`ANSWER_LIMIT`], for a coordinator, which may have to ask other members or a bucket.
 const NODE_LIMIT: Duration = Duration::from_secs(10);
@@ -173,8 +173,6 @@ pub enum Log {
     Part(LogPart, Bytes),
     /// The worker has not got the attempt, or has removed its log.
     Missing,
-    /// The worker's build keeps no logs.
-    Unsupported,
 }
 
 /// Asks `worker` for up to `length` bytes of a log, from `offset` on.
@@ -193,7 +191,6 @@ pub async fn log(mesh: &Handle, worker: WorkerId, log: LogRef, offset: u64, leng
             && (data.is_empty() || end.is_some_and(|end| end <= part.size))
     };
     match (code.as_str(), log) {
-        (_, None) => Ok(Log::Unsupported),
         ("", Some(part)) if fits(&part) => Ok(Log::Part(part, data)),
         ("gone", _) => Ok(Log::Missing),
         ("failed", _) => Err(Missed::Busy(worker)),

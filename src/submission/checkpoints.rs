@@ -24,7 +24,7 @@ pub struct CheckpointDto {
     pub(super) size: Int,
 }
 
-/// Makes the job a run, and has its labels. Needs `save_every_secs` and feature level 8.
+/// Makes the job a run, and has its labels. Needs `save_every_secs`.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = RunLabels)]

@@ -67,11 +67,8 @@ fn price_factor(factor: f64) -> Result<JobExtension, FieldError> {
 ///
 /// The first field that needs a later level.
 pub fn check_level(spec: &JobSpec, level: u32) -> Result<(), FieldError> {
-    if spec.level() <= level {
-        return Ok(());
-    }
-    let later = spec.extensions.iter().find(|extension| extension.level() > level);
-    let field = later.map_or(if spec.has_stored_input() { "input" } else { "timeout_secs" }, JobExtension::field);
-    let detail = format!("{field} needs feature level {}, and the cluster is at level {level}", spec.level());
+    let Some(later) = spec.extensions.iter().find(|extension| extension.level() > level) else { return Ok(()) };
+    let field = later.field();
+    let detail = format!("{field} needs feature level {}, and the cluster is at level {level}", later.level());
     Err(unavailable(field, &detail, RAISE_LEVEL))
 }

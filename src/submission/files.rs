@@ -22,7 +22,7 @@ const VARIABLES_MAX: usize = 64;
 #[serde(deny_unknown_fields)]
 #[schema(as = AttachmentIn)]
 pub struct AttachmentDto {
-    /// Its name there, without a slash. An archive named `.` is unpacked into that directory itself (feature level 4).
+    /// Its name there, without a slash. An archive named `.` is unpacked into that directory itself.
     #[schema(min_length = 1, max_length = 255, example = "model.onnx")]
     pub(super) name: String,
     /// Of an uploaded file.
@@ -39,7 +39,7 @@ pub struct AttachmentDto {
     /// Or a directory with the outputs of these jobs, under their positions: 0000, 0001 and so on.
     #[schema(max_items = 4096)]
     pub(super) outputs_of: Option<Vec<String>>,
-    /// Only in `shared`: workers download the file from there, as they do for `input.uri` (feature level 5).
+    /// Only in `shared`: workers download the file from there, as they do for `input.uri`.
     pub(super) uri: Option<String>,
 }
 

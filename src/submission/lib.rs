@@ -105,13 +105,13 @@ pub struct Submission {
     #[serde(default, deserialize_with = "decode::object")]
     pub price_escalation: Option<escalation::EscalationDto>,
     /// The job waits for busy workers rather than pay more than this many times the going price: at least 1, or 0 for
-    /// no limit. By default 10, or 1.5 with the policy `lowest_cost`. Needs feature level 5.
+    /// no limit. By default 10, or 1.5 with the policy `lowest_cost`.
     #[schema(minimum = 0, maximum = 1_000_000, example = 3)]
     pub max_price_factor: Option<f64>,
     /// Must be in the future. The job fails if it is not complete by then.
     #[schema(format = DateTime, example = "2999-01-01T00:00:00.000Z")]
     pub deadline: Option<String>,
-    /// Maximum duration of one attempt. More than a day needs feature level 3, and a worker that allows it.
+    /// Maximum duration of one attempt. More than a day needs a worker that allows it.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 604800, default = 3600)]
     pub timeout_secs: Option<Int>,
     #[serde(default, deserialize_with = "decode::object")]
@@ -142,18 +142,18 @@ pub struct Submission {
     #[schema(schema_with = settlement::schema)]
     pub settlement: Option<SettlementDto>,
     /// A label of at most 255 bytes, such as the name of the input's file. Submissions that differ only in it are the
-    /// same. Needs feature level 3.
+    /// same.
     #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$", example = "part-1.txt")]
     pub name: Option<String>,
     /// How long a run waits for its worker if that goes offline. By default a quarter of the run's age, from 15 s to 10
-    /// minutes, and no time in its first 20 s. Needs feature level 3.
+    /// minutes, and no time in its first 20 s.
     #[schema(value_type = Option<u32>, minimum = 0, maximum = 86_400)]
     pub disconnect_grace_secs: Option<Int>,
     /// Jobs of the same client that must complete first: their ids, or in a batch `#N` for its earlier item N, counted
-    /// from 0. If one fails or is cancelled, this job fails. Needs feature level 3.
+    /// from 0. If one fails or is cancelled, this job fails.
     #[schema(max_items = 4096)]
     pub after: Option<Vec<String>>,
-    /// Files for the job's command. Needs feature level 3, as `env` and `secrets` do.
+    /// Files for the job's command.
     #[schema(max_items = 64)]
     pub files: Option<Vec<AttachmentDto>>,
     /// Variables for the job's command, 8 KiB in all. Only workers that allow their names get the job.
@@ -167,7 +167,7 @@ pub struct Submission {
     pub secrets: Option<BTreeMap<String, Secret>>,
     #[serde(default, deserialize_with = "decode::object")]
     pub resources: Option<ResourcesDto>,
-    /// A container image, for a type that runs them. Needs feature level 3, as `resources` does.
+    /// A container image, for a type that runs them.
     #[schema(min_length = 1, max_length = 256, example = "python:3.12")]
     pub image: Option<String>,
     /// In place of the image's command, 32 KiB in all.
@@ -179,59 +179,56 @@ pub struct Submission {
     /// The container's result is the directory /work/outputs. By default it is standard output.
     pub outputs: Option<bool>,
 
-    /// The container keeps its image's HOME, caches and working directory. Needs feature level 4.
+    /// The container keeps its image's HOME, caches and working directory.
     pub image_defaults: Option<bool>,
-    /// A program in place of the image's entry point and command; empty for none. Needs feature level 4.
+    /// A program in place of the image's entry point and command; empty for none.
     #[schema(max_length = 256)]
     pub entrypoint: Option<String>,
     #[serde(default, deserialize_with = "trust::read_check")]
     #[schema(schema_with = trust::check_schema)]
     pub check: Option<CheckDto>,
-    /// Pay bid × time used ÷ timeout, also if the job is cancelled or fails by itself. Needs feature level 4.
+    /// Pay bid × time used ÷ timeout, also if the job is cancelled or fails by itself.
     pub metered: Option<bool>,
 
-    /// In place of `payload`: the job whose output is the input, named as in `after`. Needs feature level 4.
+    /// In place of `payload`: the job whose output is the input, named as in `after`.
     pub input_of: Option<String>,
-    /// Wait only for the end of the parents. The outputs of those that did not complete are missing in `files`. Needs
-    /// feature level 4.
+    /// Wait only for the end of the parents. The outputs of those that did not complete are missing in `files`.
     pub allow_failed_parents: Option<bool>,
-    /// Store the directory `outputs` at this interval, for the next attempt. Implies `metered`. Needs feature level 4.
+    /// Store the directory `outputs` at this interval, for the next attempt. Implies `metered`.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 604800)]
     pub save_every_secs: Option<Int>,
-    /// The time that the program gets to save after SIGTERM, up to the limit of the worker's owner. Needs feature level 5.
+    /// The time that the program gets to save after SIGTERM, up to the limit of the worker's owner.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 3600)]
     pub save_grace_secs: Option<Int>,
     #[serde(default, deserialize_with = "decode::object")]
     pub resume_from: Option<checkpoints::CheckpointDto>,
-    /// false: once the job has stored a checkpoint, no further attempt follows. Needs feature level 8.
+    /// false: once the job has stored a checkpoint, no further attempt follows.
     pub resumable: Option<bool>,
-    /// The job may pass its client's limit, and is saved and stopped when others need the room. Needs `save_every_secs` and
-    /// feature level 8.
+    /// The job may pass its client's limit, and is saved and stopped when others need the room. Needs `save_every_secs`.
     pub preemptible: Option<bool>,
     #[serde(default, deserialize_with = "decode::object")]
     pub run: Option<RunDto>,
     pub ssh: Option<ssh::SshDto>,
     /// Uploaded files that the job only reads. A name such as `model/part-1.bin` adds a file to the archive `model`.
-    /// Needs feature level 4.
     #[schema(max_items = 512)]
     pub shared: Option<Vec<AttachmentDto>>,
-    /// For the type `model`: the model that the payload asks for. Needs feature level 4.
+    /// For the type `model`: the model that the payload asks for.
     #[schema(min_length = 1, max_length = 256)]
     pub model: Option<String>,
-    /// Where the model's server gets the payload. By default /v1/chat/completions. /v1/responses needs feature level 5.
+    /// Where the model's server gets the payload. By default /v1/chat/completions.
     #[schema(pattern = "^/v1/(chat/completions|completions|embeddings|responses)$")]
     pub model_path: Option<String>,
     #[serde(default, deserialize_with = "decode::object")]
     pub model_limits: Option<model::ModelLimitsDto>,
     /// A worker may keep the job's process this long for the next job that differs only in its input. The program must
-    /// follow the protocol in docs/reference/warm.md. Needs feature level 6.
+    /// follow the protocol in docs/reference/warm.md.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 3600)]
     pub keep_warm_secs: Option<Int>,
-    /// A label for all jobs of one map, such as its key. Like `name`, it is not compared. Needs feature level 7.
+    /// A label for all jobs of one map, such as its key. Like `name`, it is not compared.
     #[schema(min_length = 1, max_length = 255, pattern = "^[^\\x00-\\x1f\\x7f-\\x9f]*$")]
     pub map: Option<String>,
     pub map_size: Option<map_size::MapSizeDto>,
-    /// The batches from which the parents were taken, and their own `stages`. Not compared. Needs feature level 7.
+    /// The batches from which the parents were taken, and their own `stages`. Not compared.
     #[schema(max_items = 64)]
     pub stages: Option<Vec<stages::StageDto>>,
 }

@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 use super::decode::Int;
 use super::{FieldError, integer, small};
 
-/// The number of calls of the job's whole map, and of each of its jobs. Not compared. Needs feature level 7.
+/// The number of calls of the job's whole map, and of each of its jobs. Not compared.
 #[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = MapSize)]

@@ -12,7 +12,7 @@ use super::{ErrorKind, FieldError, Submission, integer, invalid, small};
 pub(super) const MODEL_RULE: &str = "model must have 1 to 256 bytes, and needs the type model";
 
 /// The most tokens that the request pays for. A worker with prices for tokens refuses a payload that may use more. By
-/// default they are the payload's bytes plus 512, and 4096. Needs feature level 5.
+/// default they are the payload's bytes plus 512, and 4096.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = ModelLimitsIn)]

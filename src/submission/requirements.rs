@@ -50,7 +50,7 @@ pub struct RetryDto {
     #[schema(value_type = Option<u64>, minimum = 0, maximum = 86400000, default = 300000)]
     pub max_delay_ms: Option<Int>,
 
-    /// An exit code of the program ends the job. Timeouts and lost workers are still retried. Needs feature level 4.
+    /// An exit code of the program ends the job. Timeouts and lost workers are still retried.
     pub exit_is_final: Option<bool>,
 }
 

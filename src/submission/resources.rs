@@ -35,10 +35,10 @@ pub struct ResourcesDto {
     /// Words of the GPUs' name, such as H100.
     #[schema(min_length = 1, max_length = 64)]
     pub(super) gpu_model: Option<String>,
-    /// The CUDA version that the worker's driver must support, such as "12.4". Needs feature level 6.
+    /// The CUDA version that the worker's driver must support, such as "12.4".
     #[schema(pattern = "^[0-9]{1,4}(\\.[0-9]{1,4})?$")]
     pub(super) min_cuda: Option<String>,
-    /// The compute capability that the GPUs must have, such as "7.5". Needs feature level 6.
+    /// The compute capability that the GPUs must have, such as "7.5".
     #[schema(pattern = "^[0-9]{1,4}(\\.[0-9]{1,4})?$")]
     pub(super) min_compute_capability: Option<String>,
     /// For these two: also accept a worker that declares no value.

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use super::{FieldError, invalid};
 
 /// `allowed`: the job's client may enter it by SSH, if the worker's owner allows that. `required`: the job also runs
-/// only on such a worker. Implies `metered`. Needs feature level 8.
+/// only on such a worker. Implies `metered`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Ssh, pattern = "^(allowed|required)$")]
 pub struct SshDto(pub String);

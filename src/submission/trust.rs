@@ -15,7 +15,7 @@ use super::decode::Int;
 use super::json_format::fraction;
 use super::{FieldError, NAME_RULE, Submission, integer, invalid, is_name, number, permille, small};
 
-/// The workers that may hear of the job and run it. All conditions must hold. Needs feature level 4.
+/// The workers that may hear of the job and run it. All conditions must hold.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = WorkerChoiceIn)]
@@ -50,7 +50,7 @@ pub struct CheckDto {
     #[schema(max_items = 256)]
     pub args: Option<Vec<String>>,
     /// If the batch turns out not to be repeatable, a held result completes the job and is paid, although nobody has
-    /// checked it. Needs feature level 5.
+    /// checked it.
     pub deliver_unchecked: Option<bool>,
 }
 
@@ -62,8 +62,7 @@ impl CheckDto {
 }
 
 pub(super) fn check_schema() -> Schema {
-    let about = "Holds the results of strangers until trusted workers have checked a sample. true uses the defaults. \
-                 Needs feature level 4.";
+    let about = "Holds the results of strangers until trusted workers have checked a sample. true uses the defaults.";
     let nothing = utoipa::openapi::Object::with_type(utoipa::openapi::Type::Null);
     OneOfBuilder::new().item(nothing).item(bool::schema()).item(CheckDto::schema()).description(Some(about)).into()
 }
@@ -169,7 +168,7 @@ mod tests {
         assert_eq!(prints, [prints[0]; 4]);
         for nothing in [r#""check": false"#, r#""check": null"#, r#""requirements": {"workers": {"trusted": false}}"#] {
             let plain = read(nothing).unwrap();
-            assert!(plain.spec.level() == 1 && plain.fingerprint() != prints[0], "{nothing}");
+            assert!(plain.spec.extensions.is_empty() && plain.fingerprint() != prints[0], "{nothing}");
         }
     }
 

@@ -16,7 +16,6 @@ use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_consensus::{self as consensus, Leadership};
 use ciro_domain::access::{Access, AccessCommand, AccessError, Holder, WorkerInvitation};
-use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::command::{Applied, Rejection, Reply};
 use ciro_domain::workers::reputation::is_banned;
 use ciro_domain::{Command, State, Timestamp, WorkerId};
@@ -63,10 +62,6 @@ pub(super) async fn redeem(
     }
     if let Some(reply) = client.read(|state| reply_without_change(state, worker, invitation)) {
         return answer(&reply);
-    }
-    // Members with an older build could not read the command.
-    if client.read(State::level) < ACCESS {
-        return answer(&Err(Rejection::Access(AccessError::UnknownInvitation)));
     }
     let redeem = AccessCommand::RedeemWorker { id: invitation.id(), worker };
     let reply = submit(client, vec![Command::Access(redeem)], COMMIT_LIMIT).await;
@@ -185,7 +180,7 @@ mod tests {
         let award =
             Command::Assign { job, attempt: 1, worker: WORKER, price: Price(1), lease_ms: 9_000, evidence: None };
         let close = Command::Access(AccessCommand::CloseAdmission);
-        fixtures::state(WORKER, 2, [job], vec![award, Command::RaiseLevel { to: ACCESS }, close])
+        fixtures::state(WORKER, 2, [job], vec![award, close])
     }
 
     #[test]

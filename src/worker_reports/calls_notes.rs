@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{self as proto, report::Outcome};
-use ciro_consensus as consensus;
 use ciro_domain::jobs::calls::CallsNote;
-use ciro_domain::{Command, JobId, State};
+use ciro_domain::{Command, JobId};
 
 /// By job and attempt, without those that say nothing.
 pub(super) struct CallsNotes(BTreeMap<(JobId, u32), CallsNote>);
@@ -24,10 +23,9 @@ impl CallsNotes {
         Self(finished.reports.iter().filter_map(entry).collect())
     }
 
-    /// The command that precedes a report, if the cluster's level has it.
-    pub fn command_for(&self, client: &consensus::Handle, report: &Command) -> Option<Command> {
+    /// The command that precedes a report.
+    pub fn command_for(&self, report: &Command) -> Option<Command> {
         let Command::Complete(result) = report else { return None };
-        let command = Command::NoteCalls { job: result.job, note: *self.0.get(&(result.job, result.attempt))? };
-        (command.level() <= client.read(State::level)).then_some(command)
+        Some(Command::NoteCalls { job: result.job, note: *self.0.get(&(result.job, result.attempt))? })
     }
 }

@@ -6,7 +6,8 @@
 //! refusal is final. If the log can not be reached, nothing was decided, and the worker retries here or at another
 //! node.
 //!
-//! While the cluster is closed, only admitted workers register and hand in results ([`admission`]).
+//! While the cluster is closed, only admitted workers register and hand in results ([`admission`]). A worker that is
+//! too old cannot register, but the results of the jobs that it still holds count. Below the floor nothing is decided.
 
 mod admission;
 mod answers;
@@ -26,11 +27,11 @@ use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
-use ciro_domain::basics::feature_level::{EXTENSIONS, MARKET};
+use ciro_domain::basics::feature_level::FLOOR_RELEASE;
 use ciro_domain::command::validate;
 use ciro_domain::command::{Applied, Rejection, Reply};
 use ciro_domain::jobs::messages::{Complete, Fail};
-use ciro_domain::workers::worker::Liveness;
+use ciro_domain::workers::worker::{Liveness, is_too_old};
 use ciro_domain::{Command, Digest, State, WorkerId};
 use ciro_mesh as mesh;
 use precheck::ReportCheck;
@@ -47,6 +48,9 @@ const DETAIL_MAX: usize = 4 * 1024;
 
 /// The failure code of an attempt whose worker was told to stop.
 const STOPPING: &str = "worker_stopping";
+
+/// The refusal of a worker that is older than [`FLOOR_RELEASE`].
+const TOO_OLD: &str = "worker_too_old";
 
 const MALFORMED: &str = "malformed request";
 
@@ -68,6 +72,9 @@ pub async fn serve(
     blame: impl Fn(&'static str),
 ) -> Result<Bytes, String> {
     let request = wire::decode::<proto::WorkerRequest>(body).ok_or(MALFORMED)?;
+    if let Err(error) = client.reach_floor(COMMIT_LIMIT).await {
+        return Ok(wire::encode(&undecided(&error)));
+    }
     let is_crowd = || client.read(|state| state.is_crowd() && refuse_unregistered(state, worker, 0).is_none());
     let reply = match request.body.ok_or(MALFORMED)? {
         _ if let Some(inquiry) = &request.inquiry => {
@@ -81,22 +88,16 @@ pub async fn serve(
                 ..Default::default()
             }
         }
+        Body::Register(register) if is_too_old(&register.version) => refuse_too_old(),
         Body::Register(register) => match admission::refuse_not_admitted(client, worker) {
             Some(reply) => reply,
             None => {
-                // A node that is still starting knows the feature level and the members only after this.
-                let reply = match client.reach_level(EXTENSIONS, COMMIT_LIMIT).await {
-                    Ok(level) => {
-                        let heartbeat = register.heartbeat.clone();
-                        let command = parse_register(worker, register, level)?;
-                        // Members of the first versions take no heartbeats from each other.
-                        if level >= MARKET && !heartbeat.is_empty() {
-                            take_heartbeat(heartbeat);
-                        }
-                        take_register(client, command).await
-                    }
-                    Err(error) => undecided(&error),
-                };
+                let heartbeat = register.heartbeat.clone();
+                let command = parse_register(worker, register, client.read(State::level))?;
+                if !heartbeat.is_empty() {
+                    take_heartbeat(heartbeat);
+                }
+                let reply = take_register(client, command).await;
                 proto::WorkerReply { coordinators: coordinators(), ..reply }
             }
         },
@@ -115,6 +116,13 @@ pub async fn serve(
         }
     };
     Ok(wire::encode(&proto::WorkerReply { is_crowd: is_crowd(), ..reply }))
+}
+
+/// Such a worker logs only the code of a refusal, so the advice is part of it.
+fn refuse_too_old() -> proto::WorkerReply {
+    metrics::worker_refused(TOO_OLD);
+    let advice = format!("install ciro-worker {FLOOR_RELEASE} or later, and start it on the same data directory");
+    proto::WorkerReply { items: vec![wire::refused(&format!("{TOO_OLD}: {advice}"))], ..Default::default() }
 }
 
 /// Leaves out the extensions beyond feature level `level`; the worker registers again from time to time. The error is
@@ -210,16 +218,7 @@ async fn take_reports(
     }
     let answers: Vec<Option<Reply>> = checks.into_iter().map(ReportCheck::answer).collect();
     let open = reports.into_iter().zip(&answers).filter(|(_, answer)| answer.is_none()).map(|(report, _)| report);
-    let open = open.map(|report| match report {
-        Command::NotReady { job, attempt, worker } => {
-            client.read(|state| state.not_ready_command(job, attempt, worker))
-        }
-        // Only a dishonest worker claims this. Members with an older build could not read the command.
-        Command::FailAfter { fail, .. } if client.read(State::level) < MARKET => Command::Fail(fail),
-        report => report,
-    });
-    let commands =
-        |report| notes.command_for(client, &report).into_iter().chain(answers::checked(client, report)).collect();
+    let commands = |report| notes.command_for(&report).into_iter().chain(answers::checked(client, report)).collect();
     let open: Vec<Vec<Command>> = open.map(commands).collect();
     let counts: Vec<usize> = open.iter().map(Vec::len).collect();
     let committed =
@@ -309,8 +308,9 @@ fn item(reply: &Reply) -> proto::ItemReply {
 mod tests {
     use ciro_base::wire::proto::job::v1 as proto_job;
     use ciro_domain::apply::Position;
-    use ciro_domain::basics::feature_level::{ACCESS, EXTENSIONS, FIRST};
+    use ciro_domain::basics::feature_level::FLOOR;
     use ciro_domain::command::LogEntry;
+    use ciro_domain::testing::fixtures;
     use ciro_domain::{JobId, PeerId, Timestamp};
     use ciro_mesh::Identity;
 
@@ -341,11 +341,11 @@ mod tests {
 
     #[test]
     fn unregistered_workers_and_repeated_registrations_need_no_log_entry() {
-        let (worker, mut state) = (PeerId([7; 32]), State::default());
+        let (worker, mut state) = (PeerId([7; 32]), fixtures::empty());
         let register = |slots| {
             let capabilities = proto_job::Capabilities { max_parallel_jobs: slots, ..Default::default() };
             let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
-            parse_register(worker, register, FIRST).unwrap()
+            parse_register(worker, register, FLOOR).unwrap()
         };
         let refused = refuse_unregistered(&state, worker, 2).expect("the worker is not registered");
         assert_eq!(refused.items, vec![wire::refused("unknown_worker"); 2]);
@@ -371,7 +371,18 @@ mod tests {
         let capabilities = proto_job::Capabilities { max_parallel_jobs: 1, features, ..Default::default() };
         let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
         let needed = |level| parse_register(PeerId([7; 32]), register.clone(), level).unwrap().level();
-        assert_eq!([FIRST, ACCESS, EXTENSIONS].map(needed), [FIRST, FIRST, EXTENSIONS]);
+        let whole = needed(FLOOR);
+        assert!(needed(whole - 1) < whole);
+    }
+
+    #[test]
+    fn only_releases_before_the_floor_are_too_old() {
+        for version in ["0.1.0", "0.6.0", "0.6.12"] {
+            assert!(is_too_old(version), "{version}");
+        }
+        for version in [FLOOR_RELEASE, env!("CARGO_PKG_VERSION"), "0.10.0", "0.61.0", "1.0.0", "10.1.0", ""] {
+            assert!(!is_too_old(version), "{version}");
+        }
     }
 
     #[test]
@@ -380,7 +391,7 @@ mod tests {
             let job_types = vec![job_type.to_owned()];
             let capabilities = proto_job::Capabilities { job_types, max_parallel_jobs, ..Default::default() };
             let register = proto::Register { capabilities: Some(capabilities), ..Default::default() };
-            parse_register(PeerId([7; 32]), register, FIRST).map(drop)
+            parse_register(PeerId([7; 32]), register, FLOOR).map(drop)
         };
         assert_eq!(register("sha256", 1), Ok(()));
         assert!(register("SHA 256", 1).is_err_and(|why| why.contains("job_types")));

@@ -112,7 +112,7 @@ mod tests {
     impl Log {
         /// A job that `ANN` runs as attempt 1, one of `redundancy`.
         fn new(redundancy: u8) -> Self {
-            let mut log = Self(State::default());
+            let mut log = Self(fixtures::empty());
             for worker in [ANN, BOB] {
                 let capabilities = Capabilities {
                     cpu_cores: 1,

@@ -13,7 +13,6 @@ use ciro_base::soft_state::{Refused, UnplacedRounds};
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
-use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::money::metering::HourlyPrices;
 use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::workers::matching::obstacles;
@@ -105,7 +104,7 @@ fn refused_job(state: &State, Refused { job, worker, why, .. }: Refused) -> Opti
 }
 
 fn add_details(answer: &mut proto::Standing, state: &State, worker: WorkerId) {
-    answer.earnings = (state.level() >= MARKET).then(|| earnings(state, worker));
+    answer.earnings = Some(earnings(state, worker));
     answer.needed_outputs = needed_outputs(state, worker).filter(|_| answer.has_leader);
     for change in state.worker(worker).iter().flat_map(|worker| &worker.changes) {
         let fact = change.fact.as_str().to_owned();
@@ -124,7 +123,7 @@ fn needed_outputs(state: &State, worker: WorkerId) -> Option<proto::NeededOutput
     let produced = state.files().produced().filter(|result| result.worker == worker).map(|it| it.output_sha256);
     let needed = unstored.map(|(key, _)| key.sha256).chain(produced).take(NEEDED_MAX + 1);
     let sha256: Vec<_> = needed.map(|digest| digest.0.to_vec().into()).collect();
-    (state.level() >= MARKET && sha256.len() <= NEEDED_MAX).then_some(proto::NeededOutputs { sha256 })
+    (sha256.len() <= NEEDED_MAX).then_some(proto::NeededOutputs { sha256 })
 }
 
 fn earnings(state: &State, worker: WorkerId) -> proto::Earnings {

@@ -2,7 +2,6 @@
 
 use ciro_domain::access::{AccessCommand, AccessError, Caller, ClientId, Identity, Right, TokenId};
 use ciro_domain::apply::Position;
-use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::jobs::job::Source;
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, LogEntry, PeerId, State, Timestamp};
@@ -23,8 +22,8 @@ fn state(required: bool) -> State {
     acts.extend(required.then_some(AccessCommand::Require { trial_ms: None }));
     let caller = Caller { identity: LOCAL, address: None };
     let by = |act| Command::ByClient { caller, command: Box::new(Command::Access(act)) };
-    let commands = std::iter::once(Command::RaiseLevel { to: ACCESS }).chain(acts.into_iter().map(by)).collect();
-    let mut state = State::default();
+    let commands = acts.into_iter().map(by).collect();
+    let mut state = fixtures::empty();
     let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands });
     assert!(replies.iter().all(Result::is_ok), "{replies:?}");
     state

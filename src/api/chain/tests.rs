@@ -13,6 +13,7 @@ use ciro_domain::money::chain::{
     Block, Bounds, Call, ChainCommand, Confirmation, JobStage, Landed, Payment, Policy, SettlementTarget,
     SettlementTerms, Stage, Transaction,
 };
+use ciro_domain::testing::fixtures;
 use ciro_domain::workers::worker::Capabilities;
 use ciro_domain::{Command, Digest, JobId, LogEntry, PeerId, Price, State, Timestamp};
 use ciro_submission::Submission;
@@ -85,7 +86,7 @@ pub(crate) fn landed(hash: u64, confirmation: Confirmation, reverted: Option<&st
 /// Four jobs: 1 is registered (nonce 5), 2 reverted (nonce 6) and is planned again, 3 waits to be run (nonce 7, twice
 /// tried), 4 is parked.
 pub(crate) fn state() -> State {
-    let mut state = State::default();
+    let mut state = fixtures::empty();
     act(&mut state, ChainCommand::RaiseEpoch { target: target(), least: 1 });
     for n in 1..=4 {
         submit(&mut state, job(n), if n == 3 { Policy::RegisterBeforeDistribution } else { Policy::SettleLater });
@@ -237,7 +238,7 @@ fn a_node_without_the_chain_still_tells_what_is_replicated_and_makes_nothing_up(
         assert!(status[field].is_null(), "{field}: {}", status[field]);
     }
     assert_eq!(status["recorded"]["chain_id"], "SN_SEPOLIA");
-    let empty = json!(status_of(&summary(None, &State::default()), &State::default()));
+    let empty = json!(status_of(&summary(None, &fixtures::empty()), &fixtures::empty()));
     assert_eq!((&empty["journal_cursor"], &empty["unsettled"]), (&Value::Null, &json!(0)));
     assert_eq!((&empty["alarms"], &empty["recorded"]), (&json!([]), &Value::Null));
 }
@@ -300,7 +301,7 @@ fn figures_count_what_landed_and_why_it_did_not() {
     ] {
         assert_eq!(figures[field], value, "{field}");
     }
-    let none = json!(metrics_of(&summary(None, &State::default()), &State::default()));
+    let none = json!(metrics_of(&summary(None, &fixtures::empty()), &fixtures::empty()));
     assert_eq!((&none["confirm_p50_ms"], &none["fee_per_call"]), (&Value::Null, &Value::Null));
 }
 
@@ -368,7 +369,7 @@ fn what_is_parked_is_listed_shown_retried_and_dropped() {
 #[test]
 fn each_alarm_is_raised_by_its_cause_alone() {
     let state = {
-        let mut state = State::default();
+        let mut state = fixtures::empty();
         act(&mut state, ChainCommand::RaiseEpoch { target: target(), least: 1 });
         state
     };

@@ -3,7 +3,6 @@
 use ciro_bodies::shares::LimitInForce;
 use ciro_domain::Command;
 use ciro_domain::access::{AccessCommand, ClientId};
-use ciro_domain::basics::feature_level::{RUNS, needs};
 use ciro_domain::market::shares::{Limit, ShareCommand, UNLIMITED};
 use ciro_submission::invalid;
 use serde::{Deserialize, Serialize};
@@ -27,17 +26,17 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::post(Need::AlwaysAdmin, "/shares/set", "Limit the GPUs and CPUs of a client, or set the default", set)
             .takes::<NewLimit>(true, BODY_MAX)
-            .answers::<LimitInForce>(200, "The limit in force. Needs feature level 8")
+            .answers::<LimitInForce>(200, "The limit in force")
             .write()
             .problems(&[Code::NotAvailable, Code::AccessListFull]),
         Route::post(Need::AlwaysAdmin, "/shares/unset", "Remove a client's own limit, or the default", unset)
             .takes::<Whose>(true, BODY_MAX)
-            .answers::<LimitInForce>(200, "The limit in force. Needs feature level 8")
+            .answers::<LimitInForce>(200, "The limit in force")
             .write()
             .problems(&[Code::NotAvailable]),
         Route::post(Need::AlwaysAdmin, "/shares/visibility", "Show or hide the holdings of other clients", publish)
             .takes::<Visibility>(true, BODY_MAX)
-            .answers::<Visibility>(200, "The setting. Needs feature level 8")
+            .answers::<Visibility>(200, "The setting")
             .write()
             .problems(&[Code::NotAvailable]),
     ]
@@ -126,9 +125,6 @@ fn amount(field: &'static str, given: Option<Value>) -> Result<Option<u32>, Prob
 }
 
 async fn write(api: &Api, command: ShareCommand) -> Result<(), Problem> {
-    if api.client().reach_level(RUNS, api.limits().read_deadline).await? < RUNS {
-        return Err(Problem::new(Code::NotAvailable, needs(RUNS)));
-    }
     api.write(Command::Access(AccessCommand::Share(command))).await?;
     Ok(())
 }

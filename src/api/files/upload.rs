@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ciro_domain::Digest;
 use ciro_domain::access::Right;
-use ciro_domain::basics::feature_level::EXTENSIONS;
 use ciro_domain::files::{FileKey, Kind};
 use ciro_files::Upload;
 use serde::Serialize;
@@ -68,19 +67,8 @@ fn no_size() -> Problem {
     Problem::new(Code::MissingField, "the size of the file is missing").field("size").hint("Add ?size=BYTES.")
 }
 
-async fn check_level(api: &Api) -> Result<(), Problem> {
-    match api.client().reach_level(EXTENSIONS, api.limits().read_deadline).await? {
-        EXTENSIONS.. => Ok(()),
-        level => {
-            let detail = format!("files need feature level {EXTENSIONS}, and the cluster is at level {level}");
-            Err(Problem::new(Code::UnavailableField, detail).hint(ciro_submission::RAISE_LEVEL))
-        }
-    }
-}
-
 async fn prepare(api: Api, request: Request) -> Result<Response, Problem> {
     let (key, size, files) = (key(&request)?, request.integer("size").ok_or_else(no_size)?, &api.context.files);
-    check_level(&api).await?;
     if files.renew(key, size, Kind::Upload).await? {
         return answer(StatusCode::OK, key, size, None);
     }
@@ -96,7 +84,6 @@ async fn put(api: Api, request: Request) -> Result<Response, Problem> {
     if end.unwrap_or(offset) > size {
         return Err(too_long(size));
     }
-    check_level(&api).await?;
     if api.context.files.renew(key, size, Kind::Upload).await? {
         return answer(StatusCode::OK, key, size, None);
     }

@@ -5,12 +5,11 @@ use std::collections::BTreeSet;
 
 use ciro_bodies::batches::{ListBody, Lists};
 use ciro_consensus as consensus;
-use ciro_domain::basics::feature_level::LEVEL_7;
 use ciro_domain::jobs::batches::{self, BatchCommand, BatchKey, Entry, FORMER_MAX, List, Outdating};
 use ciro_domain::jobs::job::Source;
 use ciro_domain::{Command, JobId, JobState, State};
 use ciro_submission::stages::{self, StageDto};
-use ciro_submission::{JOB_NAME_MAX, RAISE_LEVEL, invalid};
+use ciro_submission::{JOB_NAME_MAX, invalid};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
@@ -89,19 +88,14 @@ struct Revision {
 }
 
 /// The caller's batch.
-async fn key_of(api: &Api, request: &Request) -> Result<BatchKey, Problem> {
+fn key_of(request: &Request) -> Result<BatchKey, Problem> {
     let key = request.text("tag").and_then(|tag| BatchKey::of(request.caller.source, tag));
-    let key = key.ok_or_else(|| invalid("tag", "tag is missing".to_owned()))?;
-    if api.client().reach_level(LEVEL_7, api.limits().read_deadline).await? < LEVEL_7 {
-        let detail = format!("lists of batches need feature level {LEVEL_7}");
-        return Err(Problem::new(Code::NotAvailable, detail).hint(RAISE_LEVEL));
-    }
-    Ok(key)
+    Ok(key.ok_or_else(|| invalid("tag", "tag is missing".to_owned()))?)
 }
 
 /// Another client's list counts only while it has a member, since only that client can repair it.
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
-    let (own, scope, client) = (key_of(&api, &request).await?, request.caller.scope, api.client().clone());
+    let (own, scope, client) = (key_of(&request)?, request.caller.scope, api.client().clone());
     let answer = move || {
         let view = client.view();
         let lists = view.batches().lists_of(&own.tag).filter(|(key, _)| scope.lists(key.source()));
@@ -132,13 +126,13 @@ fn body(view: &State, client: &consensus::Handle, source: Source, list: &List) -
 
 async fn open(api: Api, request: Request) -> Result<Response, Problem> {
     let Size { members, name_bytes } = decode::json(&request.body)?;
-    let key = key_of(&api, &request).await?;
+    let key = key_of(&request)?;
     let entry_bytes = batches::entry_bytes(members.into(), name_bytes.into());
     change(&api, &key, vec![BatchCommand::Open { key: key.clone(), entry_bytes }]).await
 }
 
 async fn set(api: Api, request: Request) -> Result<Response, Problem> {
-    let key = key_of(&api, &request).await?;
+    let key = key_of(&request)?;
     let given: Members = parsed(&api, request.body, |body| Ok(decode::json(body)?)).await?;
     let earlier = api.client().read(|state| state.batches().list(key.source(), &key.tag).cloned()).unwrap_or_default();
     let own = key.clone();

@@ -7,7 +7,7 @@ use ciro_domain::jobs::extension::JobExtension;
 use ciro_domain::jobs::job::Source;
 use ciro_domain::jobs::messages::Submit;
 use ciro_domain::{Command, Digest, Job, JobId, JobSpec, State};
-use ciro_submission::{JOB_NAME_MAX, check_level};
+use ciro_submission::JOB_NAME_MAX;
 use warp::reply::Response;
 
 use super::admission::admit;
@@ -45,8 +45,7 @@ async fn rerun(api: Api, request: Request) -> Result<Response, Problem> {
     let old = request.job()?;
     let caller = &request.caller;
     let tag = request.text("tag").unwrap_or("rerun");
-    let level = api.client().read(State::level);
-    let mut submit = read_result(&api, old, |state, job, _| submission(state, job, tag, level)).await??;
+    let mut submit = read_result(&api, old, |state, job, _| submission(state, job, tag)).await??;
     api.client().read(|state| {
         let exists = |id: &JobId| state.job(*id).is_some() || state.remembers(*id);
         submit.spec.replace_parents(|parent| Some(id_of_rerun(parent)).filter(exists).unwrap_or(parent));
@@ -75,9 +74,8 @@ fn id_of_rerun(job: JobId) -> JobId {
     JobId::from_key("rerun", &job.to_string())
 }
 
-fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit, Problem> {
+fn submission(state: &State, job: &Job, tag: &str) -> Result<Submit, Problem> {
     let spec = spec_for_others(job, tag);
-    check_level(&spec, level)?;
     if job.spec.check_of().is_some() {
         return Err(Problem::new(Code::JobIsCheck, format!("job {} is a check, which cannot run again", job.id)));
     }
@@ -87,7 +85,7 @@ fn submission(state: &State, job: &Job, tag: &str, level: u32) -> Result<Submit,
     let obstacle = if job.source == Source::Chain {
         "its payment on chain is spent"
     } else if is_inline && payload.is_none() && spec.input.size > 0 {
-        "it completed below feature level 4, so its input is not kept"
+        "its input is not kept"
     } else if !choice.only.is_empty() && choice.only.iter().all(|worker| choice.except.contains(worker)) {
         "it names no other worker"
     } else {

@@ -148,7 +148,7 @@ impl<'a> JobType<'a> {
         self.r#type = kind;
         self.workers += 1;
         self.returns = returns.filter(|_| self.workers == 1 || self.returns == returns);
-        // Of an older worker it is only known that a command has the network.
+        // Until the worker's terms are heard, it is only known that a command has the network.
         let is_command = accepted.is_some_and(|accepted| accepted.images.is_empty());
         self.network |= terms.map_or(is_command, |terms| terms.has_network);
         add_names(&mut self.input_schemes, &has.input_schemes);

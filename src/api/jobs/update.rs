@@ -1,9 +1,8 @@
-//! The routes with which an update compares each input with its job. Clients of version 0.5.0 then replace the earlier
-//! jobs, and later ones set [the members](super::batches).
+//! The routes that compare an input with its job, and that mark jobs as replaced. An update compares each input, and
+//! then sets [the members](super::batches).
 
 use ciro_bodies::batches::Compared;
 use ciro_domain::access::Right;
-use ciro_domain::basics::feature_level::LEVEL_6;
 use ciro_domain::files::URI;
 use ciro_domain::{Command, Job, JobId, JobSpec, JobState};
 use ciro_submission::{Submission, ValidSubmission};
@@ -65,7 +64,7 @@ async fn compare(api: Api, request: Request) -> Result<Response, Problem> {
     let is_whole = job.state == JobState::Completed && job.spec.lacking_parents().all(|id| has_no_output(&api, id));
     let same_output = is_whole && checked.spec.gives_same_output(&job.spec);
     let same = !waits_with_other_limit(&job, &checked.spec) && is_same(checked, &job);
-    respond::json(&Compared { same, same_output: Some(same_output) })
+    respond::json(&Compared { same, same_output })
 }
 
 /// A fingerprint lacks the `max_price` that comes from a token, a balance or the configuration. A job that has a worker
@@ -95,9 +94,6 @@ async fn replace(api: Api, request: Request) -> Result<Response, Problem> {
     let ids: Option<Vec<JobId>> = ids.iter().map(|id| id.parse().ok()).collect();
     let invalid = || Problem::new(Code::InvalidField, format!("ids must be at most {JOBS_MAX} UUIDs")).field("ids");
     let ids = ids.filter(|ids| ids.len() <= JOBS_MAX).ok_or_else(invalid)?;
-    if api.client().reach_level(LEVEL_6, api.limits().read_deadline).await? < LEVEL_6 {
-        return Err(Problem::new(Code::NotAvailable, format!("replacing jobs needs feature level {LEVEL_6}")));
-    }
     let mut has_foreign = false;
     for id in &ids {
         let source = source_of(&api, *id).await?.filter(|source| request.caller.scope.finds(*source));

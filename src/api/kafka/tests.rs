@@ -7,6 +7,7 @@ use ciro_domain::apply::Position;
 use ciro_domain::journal::Sink;
 use ciro_domain::journal::kafka::{DeadLetter, Header, Ingest, IntakeItem, Item, Partition};
 use ciro_domain::journal::sink_backlog::{Backlog, Limit};
+use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, LogEntry, State, Timestamp};
 use ciro_kafka::{Start, Topics};
 use serde_json::{Value, json};
@@ -48,7 +49,7 @@ fn apply(state: &mut State, commands: Vec<Command>) {
 
 /// Three letters at the offsets 10, 11 and 12 of partition 0; nothing was published.
 fn state() -> State {
-    let mut state = State::default();
+    let mut state = fixtures::empty();
     let items = (10..13).map(|offset| Item { offset, content: IntakeItem::Letter(Box::new(letter(offset))) }).collect();
     let ingest = Ingest { cluster: "lkc-1".to_owned(), partition: partition(0), from: 10, items, next: 20 };
     apply(&mut state, vec![Command::Ingest(Box::new(ingest))]);
@@ -190,7 +191,7 @@ fn letters_are_found_by_code_and_topic() {
 
 #[test]
 fn a_value_that_was_left_out_shows_its_size_and_that_it_is_gone() {
-    let mut state = State::default();
+    let mut state = fixtures::empty();
     let large = DeadLetter { value: None, left_out: 9_000_000, code: "too_large".into(), ..letter(0) };
     let items = vec![Item { offset: 0, content: IntakeItem::Letter(Box::new(large)) }];
     let ingest = Ingest { cluster: "lkc-1".to_owned(), partition: partition(0), from: 0, items, next: 1 };

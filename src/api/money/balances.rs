@@ -2,7 +2,6 @@
 
 use ciro_base::clock;
 use ciro_domain::access::{AccessCommand, ClientId};
-use ciro_domain::basics::feature_level::{LEVEL_7, Rule};
 use ciro_domain::jobs::job::Source;
 use ciro_domain::money::books::{BalanceChange, BooksCommand};
 use ciro_domain::money::ledger::Balance;
@@ -151,7 +150,7 @@ struct Credit {
     /// In the payment token's smallest unit.
     #[schema(pattern = "^[1-9][0-9]{0,37}$")]
     amount: String,
-    /// For the statement and the audit. Needs feature level 6.
+    /// For the statement and the audit.
     #[schema(max_length = 200)]
     note: Option<String>,
 }
@@ -204,11 +203,10 @@ pub(super) fn plain_name(client: &str) -> &str {
 /// The text fits into a header.
 pub(super) fn warning_of_tokens(state: &State, client: &str) -> Option<String> {
     let name = plain_name(client);
-    let level = if state.level() < LEVEL_7 { ", which needs feature level 7" } else { "" };
     state.can_ignore_balance(client).then(|| {
         format!(
             "the client has a token or an invitation whose jobs no balance limits, and for which owners earn \
-             nothing. To change that, an administrator runs `balance bind {name} --max-price AMOUNT`{level}"
+             nothing. To change that, an administrator runs `balance bind {name} --max-price AMOUNT`"
         )
     })
 }
@@ -252,7 +250,6 @@ async fn credit(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Credit = decode::json(&request.body)?;
     let change = change(&request, &wish.client, positive_amount(&wish.amount)?, wish.note)?;
     if change.note.is_empty() {
-        // This command also works below the feature level of the books.
         let BalanceChange { client, amount, key, .. } = change;
         api.write(Command::Access(AccessCommand::Credit { client, amount, key })).await?;
     } else {
@@ -265,19 +262,7 @@ async fn set(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Correction = decode::json(&request.body)?;
     let amount = ciro_submission::price("amount", &wish.amount)?;
     write(&api, BooksCommand::Set(change(&request, &wish.client, amount, wish.note)?)).await?;
-    let warning = api.client().read(|state| warning_of_excess(state, ClientId::of(&wish.client), amount));
-    Ok(respond::with_warning(answer(&api, &wish.client)?, warning))
-}
-
-fn warning_of_excess(state: &State, client: ClientId, amount: Price) -> Option<String> {
-    let kept = state.balance(client).reserved.minus(amount);
-    (kept.0 > 0 && !state.follows(Rule::SetTakesBack)).then(|| {
-        format!(
-            "running jobs have reserved {} more than that, and below feature level 7 the client keeps what they release. \
-             Set the balance again when they have ended, with another key",
-            state.amount_in_words(kept)
-        )
-    })
+    answer(&api, &wish.client)
 }
 
 fn change(request: &Request, client: &str, amount: Price, text: Option<String>) -> Result<BalanceChange, Problem> {

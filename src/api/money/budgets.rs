@@ -1,7 +1,6 @@
 //! `/balances/bind` and `/balances/unbind`: whether a client's balance pays for the jobs of all its tokens.
 
 use ciro_domain::access::AccessCommand;
-use ciro_domain::basics::feature_level::{LEVEL_7, Rule, needs};
 use ciro_domain::money::books::{BalanceChange, BooksCommand};
 use ciro_domain::money::ledger::{Binding, PrepaidToken};
 use ciro_domain::{Command, Digest, Price, State};
@@ -22,7 +21,7 @@ pub fn routes() -> Vec<Route> {
     vec![
         Route::post(Need::AlwaysAdmin, "/balances/bind", "Let a client's balance pay for all its tokens", bind)
             .takes::<Bind>(true, BODY_MAX)
-            .answers::<BalanceBody>(200, "The balance. Needs feature level 7")
+            .answers::<BalanceBody>(200, "The balance")
             .write()
             .problems(&[Code::AccessListFull]),
         Route::post(Need::AlwaysAdmin, "/balances/unbind", "Let it pay only for prepaid tokens again", unbind)
@@ -61,14 +60,9 @@ pub struct Budget {
 
 impl Budget {
     /// Checks all that can be checked before anything is written. A client that is bound keeps its `max_price` by default.
-    pub async fn new(api: &Api, client: &str, max_price: Option<&str>, credit: Option<&str>) -> Result<Self, Problem> {
-        if api.client().reach_level(LEVEL_7, api.limits().read_deadline).await? < LEVEL_7 {
-            return Err(Problem::new(Code::NotAvailable, needs(LEVEL_7)));
-        }
+    pub fn new(api: &Api, client: &str, max_price: Option<&str>, credit: Option<&str>) -> Result<Self, Problem> {
         let known = api.client().read(|state| state.binding(ciro_domain::access::ClientId::of(client))?.max_price);
         let given = max_price.map(|text| ciro_submission::price("max_price", text)).transpose()?;
-        let is_kept = api.client().read(|state| state.follows(Rule::BindingKeepsPrice));
-        let max_price = if is_kept { given } else { given.or(known) };
         let usual = api.limits().submission_limits.settlement.and_then(|defaults| defaults.max_price);
         if given.or(known).or(usual).is_none() {
             let detail = "a budget needs a highest price for each job, so that one bid cannot empty the balance";
@@ -82,7 +76,7 @@ impl Budget {
                 .field("credit")
                 .hint("Use --prepaid without --credit."));
         }
-        Ok(Self { client: name("client", client)?, terms: PrepaidToken { max_price }, credit })
+        Ok(Self { client: name("client", client)?, terms: PrepaidToken { max_price: given }, credit })
     }
 
     /// Returns whether the client got the credit. One that has had any gets none, so a request can be repeated.
@@ -105,7 +99,7 @@ pub fn with_warning(api: &Api, client: &str, response: Response) -> Response {
 
 async fn bind(api: Api, request: Request) -> Result<Response, Problem> {
     let wish: Bind = decode::json(&request.body)?;
-    Budget::new(&api, &wish.client, wish.max_price.as_deref(), None).await?.give(&api).await?;
+    Budget::new(&api, &wish.client, wish.max_price.as_deref(), None)?.give(&api).await?;
     answer(&api, &wish.client)
 }
 

@@ -23,6 +23,5 @@ pub fn month(request: &Request) -> Option<Month> {
 
 /// The time at which the books begin.
 pub fn books_since(state: &State) -> Result<Timestamp, Problem> {
-    let problem = || Problem::new(Code::NoStatement, "the cluster keeps books from feature level 6 on");
-    state.books().since().ok_or_else(|| problem().hint(ciro_submission::RAISE_LEVEL))
+    state.books().since().ok_or_else(|| Problem::new(Code::NoStatement, "the books have not begun"))
 }

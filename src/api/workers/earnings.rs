@@ -1,7 +1,6 @@
 //! `GET /workers/{id}/earnings`: the amounts of a worker's jobs in memory, and the totals of its key.
 
 use ciro_domain::access::Right;
-use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::money::earnings::Account;
 use ciro_domain::{State, WorkerId};
 use serde::Serialize;
@@ -28,8 +27,8 @@ struct Earnings {
     /// The end of the first of these jobs.
     #[schema(format = DateTime)]
     since: Option<String>,
-    /// Also of the jobs that have left memory. Null below feature level 4.
-    totals: Option<Totals>,
+    /// Also of the jobs that have left memory.
+    totals: Totals,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -95,7 +94,7 @@ fn earnings(state: &State, worker: WorkerId) -> Earnings {
             since = since.into_iter().chain(job.finished_at).min();
         }
     }
-    let totals = (state.level() >= MARKET).then(|| totals(state, worker));
+    let totals = totals(state, worker);
     Earnings { jobs, amount: amount.to_string(), since: since.map(json_format::time), totals }
 }
 

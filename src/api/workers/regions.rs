@@ -75,6 +75,7 @@ pub fn sort_key(worker: &Worker, by_region: bool) -> [u8; SORT_KEY_BYTES] {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
+    use ciro_domain::testing::fixtures;
     use ciro_domain::workers::worker::{Capabilities, Liveness, Location};
     use ciro_domain::{Command, LogEntry, PeerId, Timestamp};
 
@@ -89,7 +90,7 @@ mod tests {
         };
         let mut commands: Vec<Command> = (1..).zip(regions).map(register).collect();
         commands.push(Command::SetLiveness { worker: PeerId([1; 32]), liveness: Liveness::Offline });
-        let mut state = State::default();
+        let mut state = fixtures::empty();
         let replies = state.apply(Position { index: 1, term: 1 }, &LogEntry { at: Timestamp(1), commands });
         assert!(replies.iter().all(Result::is_ok));
         state

@@ -6,7 +6,6 @@
 use std::path::Path;
 
 use ciro_consensus::testing::cluster::{Cluster, LIMIT, job, submission};
-use ciro_domain::basics::feature_level::FIRST;
 use ciro_domain::state::archive::Retain;
 use ciro_domain::{Command, JobState, Timestamp};
 use tokio_util::sync::CancellationToken;
@@ -43,7 +42,8 @@ async fn a_backup_of_the_first_level_is_read_and_can_be_restored() {
     let backup = read(Path::new(FILE)).unwrap();
     backup.restorable().unwrap();
     let states = [1, 2].map(|n| backup.state.job(job(n)).unwrap().state);
-    assert_eq!((backup.state.level(), states), (FIRST, [JobState::Cancelled, JobState::Pending]));
+    assert!(backup.state.is_below_floor());
+    assert_eq!(states, [JobState::Cancelled, JobState::Pending]);
     let mut segments = 0;
     let counted = backup.segments(Path::new(FILE), |_, _| {
         segments += 1;

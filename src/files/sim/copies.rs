@@ -298,7 +298,7 @@ fn play(seed: u64, defect: Option<Defect>) {
 
 #[test]
 fn no_file_is_lost_to_damage_or_to_the_replacement_of_nodes() {
-    (0..super::seeds()).for_each(|seed| play(seed, None));
+    super::seeds().for_each(|seed| play(seed, None));
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn play(seed: u64, asks_others: bool) {
 
 #[test]
 fn a_majority_gets_the_whole_uplink_and_a_fault_costs_about_the_time_of_asking_all() {
-    (0..super::seeds()).for_each(|seed| play(seed, true));
+    super::seeds().for_each(|seed| play(seed, true));
 }
 
 #[test]

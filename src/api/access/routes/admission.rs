@@ -67,7 +67,7 @@ struct InvitationRequest {
     /// Validity in seconds.
     #[schema(value_type = u32, default = 3600, minimum = 1, maximum = 2_592_000)]
     ttl_secs: Int,
-    /// The worker also becomes trusted. Needs feature level 4.
+    /// The worker also becomes trusted.
     trusted: bool,
 }
 

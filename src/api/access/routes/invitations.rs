@@ -72,7 +72,7 @@ struct InvitationRequest {
     /// The time for using it, in seconds; by default a week.
     #[schema(value_type = Option<u32>, minimum = 1, maximum = 2_592_000)]
     ttl_secs: Option<Int>,
-    /// The person's balance pays for the jobs of all tokens of that client. Needs feature level 7.
+    /// The person's balance pays for the jobs of all tokens of that client.
     #[serde(default)]
     prepaid: bool,
     /// With `prepaid`: the first credit, in the smallest unit. A client that has had any gets none.
@@ -189,7 +189,7 @@ fn warning_of_similar_name(state: &State, name: &str) -> Option<&'static str> {
 
 async fn budget(api: &Api, wish: &InvitationRequest) -> Result<Option<Budget>, Problem> {
     match wish.prepaid {
-        true => Budget::new(api, &wish.name, wish.max_price.as_deref(), wish.credit.as_deref()).await.map(Some),
+        true => Budget::new(api, &wish.name, wish.max_price.as_deref(), wish.credit.as_deref()).map(Some),
         false if wish.credit.is_none() && wish.max_price.is_none() => Ok(None),
         false => Err(Problem::new(Code::InvalidField, "credit and max_price need prepaid").field("prepaid")),
     }

@@ -89,10 +89,10 @@ struct TokenRequest {
     /// Validity in seconds, by default a year; 0: forever.
     #[schema(value_type = Option<u64>, minimum = 0, maximum = 3_153_600_000_i64)]
     ttl_secs: Option<Int>,
-    /// All jobs of the token run only on trusted workers. Needs feature level 4.
+    /// All jobs of the token run only on trusted workers.
     #[serde(default)]
     only_trusted: bool,
-    /// All jobs of the token are paid from its client's balance. Needs feature level 5.
+    /// All jobs of the token are paid from its client's balance.
     #[serde(default)]
     prepaid: bool,
     /// With `prepaid`: the `max_price` of jobs that name none.

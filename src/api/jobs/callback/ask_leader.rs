@@ -1,7 +1,7 @@
 //! Gets the tries of a waiting callback from the leader, whichever node is asked.
 //!
 //! Jobs are read often, and the leader may be slow. So a node asks with a short limit and a few questions at a time;
-//! beyond that, and without an answer, the tries are unknown. A leader of an older version refuses the question.
+//! beyond that, and without an answer, the tries are unknown.
 
 use bytes::Bytes;
 use ciro_base::soft_state::CallbackTries;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ciro_base::wire::proto::mesh::v1::{Appraisal, CoordinatorRequest, OpenJob, coordinator_request};
 use ciro_base::{clock, wire};
+use ciro_domain::workers::worker::is_too_old;
 use ciro_domain::{JobId, State, WorkerId};
 use ciro_mesh::Lane;
 use serde_json::{Value, json};
@@ -46,9 +47,8 @@ fn open_job(state: &State, id: JobId) -> Option<OpenJob> {
     Some(OpenJob { module, payment: Some(wire::payment(state, job)), ..wire::open_job(job, clock::now()) })
 }
 
-/// An older worker would take the question for a malformed order.
 async fn ask(context: &Context, worker: WorkerId, question: bytes::Bytes) -> Option<Appraisal> {
-    context.client.read(|state| state.worker(worker)?.capabilities.has_feature(wire::APPRAISE).then_some(()))?;
+    context.client.read(|state| state.worker(worker).filter(|it| !is_too_old(&it.version)).map(drop))?;
     let answer = context.mesh.request(worker, Lane::Worker, question, LIMIT);
     wire::decode(answer.await.ok()?)
 }

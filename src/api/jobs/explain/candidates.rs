@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use ciro_base::soft_state::{Heartbeats, UnavailableType};
 use ciro_bodies::explanation::{GpusBody, MisfitBody, WorkerFit};
+use ciro_domain::basics::feature_level::FLOOR_RELEASE;
 use ciro_domain::basics::plural::counted;
 use ciro_domain::trust::lots::{NoPlace, Places};
 use ciro_domain::workers::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
-use ciro_domain::workers::worker::WorkerState;
+use ciro_domain::workers::worker::{WorkerState, is_too_old};
 use ciro_domain::{Job, Worker, WorkerId};
 
 use super::occupancy::Occupancy;
@@ -59,7 +60,9 @@ impl Candidates {
         let mut seen = Vec::with_capacity(workers.len());
         for (worker, state) in workers {
             let (live, room) = now(worker.id);
-            let lacks = count_obstacles(&job.spec, worker, Some(live)) + usize::from(job.has_worker(worker.id));
+            let lacks = count_obstacles(&job.spec, worker, Some(live))
+                + usize::from(job.has_worker(worker.id))
+                + usize::from(is_too_old(&worker.version));
             crowd.fitting += usize::from(lacks == 0);
             match (lacks == 0).then(|| unavailable(worker)) {
                 Some(Some(UnavailableType { paused: true, .. })) if is_present(*state) => crowd.paused += 1,
@@ -79,6 +82,9 @@ impl Candidates {
         if crowd.fitting == 0 {
             let nearest = seen.iter().find(|(_, worker, ..)| worker.capabilities.job_types.contains(&job.spec.kind));
             crowd.cause = match nearest {
+                Some((_, worker, ..)) if is_too_old(&worker.version) => Some(format!(
+                    "the nearest match is too old: its owner must install ciro-worker {FLOOR_RELEASE} or later"
+                )),
                 Some((_, worker, _, live, _)) => obstacles(&job.spec, worker, Some(*live))
                     .first()
                     .map(|lack| lacking_size(job, workers).unwrap_or_else(|| describe(lack))),
@@ -159,6 +165,11 @@ fn fit_of(
     let unmet = obstacles(&job.spec, worker, Some(live)).into_iter().chain(places.obstacle(&job.spec, worker));
     let mut lacks: Vec<MisfitBody> = unmet.map(body).collect();
     lacks.extend(job.has_worker(worker.id).then(has_run));
+    lacks.extend(is_too_old(&worker.version).then(|| MisfitBody {
+        requirement: "version".to_owned(),
+        wanted: format!("{FLOOR_RELEASE} or later"),
+        offered: worker.version.clone(),
+    }));
     lacks.extend(unavailable.map(|unavailable| MisfitBody {
         requirement: "ready".to_owned(),
         wanted: format!("to take {} jobs now", job.spec.kind),

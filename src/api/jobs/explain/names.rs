@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ciro_domain::{State, WorkerId};
 use serde_json::Value;
 
-/// The explanation may be that of a leader of an earlier release. Only the sentence of a waiting job is changed.
+/// Only the sentence of a waiting job is changed.
 pub fn add(state: &State, explanation: &mut Value) {
     let mut detail = explanation["detail"].as_str().unwrap_or_default().to_owned();
     let mut ids: BTreeSet<WorkerId> = detail.split([' ', ',', ';']).filter_map(|word| word.parse().ok()).collect();

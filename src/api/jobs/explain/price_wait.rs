@@ -13,7 +13,7 @@ pub enum PriceWait {
 
 pub type PriceWaits = BTreeMap<JobId, PriceWait>;
 
-/// No job has this id. Below feature level 5 no job waits for a cheaper worker, so older nodes never get it.
+/// No job has this id.
 const SEPARATOR: JobId = JobId([0; 16]);
 
 /// The ids of the jobs whose price is too low. The others follow after a separator.
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_kinds_survive_and_too_low_alone_has_the_form_of_earlier_releases() {
+    fn both_kinds_survive_and_too_low_alone_needs_no_separator() {
         let too_low = (JobId([2; 16]), PriceWait::TooLow);
         assert_eq!(encode(&[too_low].into()), [2; 16]);
         let for_cheaper = (JobId([1; 16]), PriceWait::ForCheaperWorker);

@@ -57,7 +57,7 @@ fn apply(state: &mut State, commands: Vec<Command>) {
 }
 
 fn crowded(jobs: u64, workers: u16) -> State {
-    let mut state = State::default();
+    let mut state = fixtures::empty();
     apply(&mut state, (0..workers).map(register).collect());
     apply(&mut state, (0..jobs).map(submit).collect());
     assert_eq!(state.open_count() as u64, jobs);
@@ -142,7 +142,7 @@ fn the_workers_that_miss_the_fewest_requirements_are_shown() {
 
 #[test]
 fn a_worker_without_payout_address_is_unsuitable_for_a_settled_job() {
-    let mut state = State::default();
+    let mut state = fixtures::empty();
     let settled = SettlementTerms { policy: Policy::SettleLater, confirmation: Confirmation::AcceptedL2 };
     let Command::Submit(mut submit) = submit(1) else { unreachable!() };
     (submit.spec.requirements, submit.spec.settlement) = (Requirements::default().into(), Some(settled));

@@ -2,24 +2,20 @@
 
 use bytes::Bytes;
 use ciro_base::model::answer::Reader;
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::jobs::job::Source;
 use ciro_domain::jobs::models::ModelCommand;
 use ciro_domain::money::model_tokens::Delivered;
-use ciro_domain::{Command, Job, State};
+use ciro_domain::{Command, Job};
 
 /// A metered job pays for its time anyway.
-fn is_paid_answer(state: &State, job: &Job) -> bool {
-    state.follows(Rule::WholeAnswers)
-        && job.spec.model().is_some()
-        && job.spec.can_be_streamed()
-        && !job.spec.is_metered()
+fn is_paid_answer(job: &Job) -> bool {
+    job.spec.model().is_some() && job.spec.can_be_streamed() && !job.spec.is_metered()
 }
 
 /// Whether the attempt has ended without a result, so that further bytes of its answer would be free.
-pub(super) fn is_withheld(state: &State, job: &Job, attempt: u32) -> bool {
+pub(super) fn is_withheld(job: &Job, attempt: u32) -> bool {
     let is_running = !job.state.is_final() && job.run(attempt).is_some();
-    is_paid_answer(state, job) && !is_running && job.outcome.as_ref().is_none_or(|outcome| outcome.attempt != attempt)
+    is_paid_answer(job) && !is_running && job.outcome.as_ref().is_none_or(|outcome| outcome.attempt != attempt)
 }
 
 /// Counts the tokens of a running attempt, from where its last reader has stopped.
@@ -32,9 +28,9 @@ pub(super) struct Count {
 
 impl Count {
     /// `None` if the payer does not pay for reading this log.
-    pub fn of(state: &State, job: &Job, attempt: u32, payer: Source) -> Option<Self> {
+    pub fn of(job: &Job, attempt: u32, payer: Source) -> Option<Self> {
         let known = job.run_tokens(attempt).unwrap_or_default().delivered;
-        let pays = is_paid_answer(state, job) && job.source == payer && !job.state.is_final();
+        let pays = is_paid_answer(job) && job.source == payer && !job.state.is_final();
         pays.then(|| Self { known, reader: Reader::after(known), offset: known.bytes })
     }
 

@@ -1,7 +1,7 @@
 //! Reads one stream of an attempt's log from its worker.
 //!
-//! A follower waits for its attempt in the state, and then for new bytes on the worker. Only older workers, and
-//! those that cannot be reached, are polled.
+//! A follower waits for its attempt in the state, and then for new bytes on the worker. Only workers that
+//! cannot be reached are polled.
 
 use std::time::Duration;
 
@@ -100,7 +100,7 @@ impl LogReader {
     async fn bill(&self, part: &Part) -> Result<(), Problem> {
         let reads_answer = self.stream != "stderr" && !part.data.is_empty();
         let Some((attempt, payer)) = self.attempt.zip(self.payer).filter(|_| reads_answer) else { return Ok(()) };
-        let count = self.api.client().read(|state| Count::of(state, state.job(self.job)?, attempt, payer));
+        let count = self.api.client().read(|state| Count::of(state.job(self.job)?, attempt, payer));
         let Some(mut count) = count else { return Ok(()) };
         while count.offset < part.offset {
             let skipped = Self { offset: count.offset, ..self.clone() }.ask(false, false).await?;
@@ -155,7 +155,6 @@ impl LogReader {
             // The assignment is on its way.
             Ok(Log::Missing) if is_held => Ok(Some(nothing_yet)),
             Ok(Log::Missing) => no_log(&format!("has no log of attempt {attempt}")),
-            Ok(Log::Unsupported) => no_log("runs a version that keeps no logs"),
             Err(_) if is_held && self.follow => Ok(Some(nothing_yet)),
             Err(_) if is_online && may_retry => Ok(None),
             Err(_) if self.api.client().read(|state| state.worker(worker).is_none()) => {
@@ -183,7 +182,7 @@ fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>,
     if job.hides_attempt(attempt) {
         return hidden(job, attempt).map(|source| (Some(attempt), source));
     }
-    if billing::is_withheld(state, job, attempt) {
+    if billing::is_withheld(job, attempt) {
         return Ok((Some(attempt), Source::Withheld));
     }
     let forgotten = || Problem::new(Code::NoLog, format!("the job's history no longer has attempt {attempt}"));

@@ -9,7 +9,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::command::Command;
 use ciro_domain::files::FileCommand;
 use ciro_domain::jobs::models::ModelCommand;
@@ -82,7 +81,7 @@ impl Answer {
         };
         let Err(problem) = delivered else { return };
         let (job, reason, binding) = (self.job, problem.detail.clone(), self.binding.take());
-        let is_cut = !out::is_gone(&problem) && api.client().read(|state| state.follows(Rule::WholeAnswers));
+        let is_cut = !out::is_gone(&problem);
         let end =
             if is_cut { Command::Model(ModelCommand::Cut { job, reason }) } else { Command::Cancel { job, reason } };
         let cancel = async {
@@ -216,8 +215,7 @@ impl Answer {
     /// Ends the response, and lets the store drop the answer as soon as it needs the room.
     async fn release_output(&mut self) {
         self.out.end();
-        let stored =
-            |state: &State| state.stored_output(state.job(self.job)?).filter(|_| state.follows(Rule::WholeAnswers));
+        let stored = |state: &State| state.stored_output(state.job(self.job)?);
         if let Some((key, _)) = self.api.client().read(stored) {
             commit(&self.api, FileCommand::Delivered(key).into()).await;
         }

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::jobs::models::ModelCommand;
 use ciro_domain::money::model_tokens::Delivered;
 use ciro_domain::{Command, JobId, State};
@@ -41,8 +40,7 @@ impl Binding {
 }
 
 async fn send_notes(api: Api, job: JobId, attempt: u32, mut changes: watch::Receiver<Delivered>) {
-    let is_counted =
-        |state: &State| state.follows(Rule::WholeAnswers) && state.job(job).is_some_and(|it| it.spec.model().is_some());
+    let is_counted = |state: &State| state.job(job).is_some_and(|it| it.spec.model().is_some());
     if !api.client().read(is_counted) {
         return commit(&api, Command::Streamed { job, attempt }).await;
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ciro_base::model::request::Demand;
 use ciro_domain::Digest;
-use ciro_domain::basics::feature_level::{MARKET, Rule, needs};
 use ciro_domain::files::{FileKey, URI};
 use ciro_domain::jobs::models::{ModelPath, QUEUE_SECS, TYPE};
 use serde::Deserialize;
@@ -28,20 +27,13 @@ struct Asked {
 pub(super) async fn of(api: &Api, request: Request, path: ModelPath, key: &str) -> Result<(Request, Wishes), Problem> {
     let (asked, demand) = super::submit::parsed(api, request.body.clone(), move |body| read(body, path)).await?;
     let Options { job, queue_secs, first_token_secs } = Options::of(&request.headers)?;
-    let needed = if first_token_secs.is_some() { Rule::WholeAnswers.level() } else { MARKET };
-    if api.client().reach_level(needed, api.limits().read_deadline).await? < needed {
-        return Err(Problem::new(Code::UnavailableField, needs(needed)).hint(ciro_submission::RAISE_LEVEL));
-    }
     let (mut job, queue_secs) = (Value::Object(job), queue_secs.unwrap_or(QUEUE_SECS));
     let only_trusted = request.caller.needs_trusted_workers(api) || job["requirements"]["workers"]["trusted"] == true;
     let is_type = models::is_type(api, &asked.model, path, only_trusted)?;
-    let is_counted = !is_type && api.client().read(|state| state.follows(Rule::WholeAnswers));
     if is_type {
         job["type"] = json!(asked.model);
     } else {
         (job["type"], job["model"], job["model_path"]) = (json!(TYPE), json!(asked.model), json!(path.as_str()));
-    }
-    if is_counted {
         let limits = demand.limits(path);
         job["model_limits"] =
             json!({"input_tokens": limits.input, "output_tokens": limits.output, "queue_secs": queue_secs});
@@ -57,7 +49,7 @@ pub(super) async fn of(api: &Api, request: Request, path: ModelPath, key: &str) 
 
     let is_stream = asked.stream == Some(true);
     let own = first_token_secs.map(|secs| Patience { time: Duration::from_secs(secs.into()), is_default: false });
-    let first_token = own.or((is_stream && is_counted).then_some(Patience::DEFAULT));
+    let first_token = own.or((is_stream && !is_type).then_some(Patience::DEFAULT));
     let queue = Duration::from_secs(queue_secs.into());
     let wishes = Wishes { path, is_stream, wants_usage: demand.wants_usage, queue, first_token };
     let headers = Arc::new(headers_of_job(&request.headers, key));

@@ -28,7 +28,7 @@ const IMAGES_BYTES_MAX: usize = 4 << 10;
 /// The feature of workers that take runs.
 const RUNS: &str = "runs";
 
-/// Workers that offer the same. A limit is null if the worker does not tell it, as those of version 0.6.0 do not.
+/// Workers that offer the same. A limit is null until this node has heard it from the worker.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent fields of an answer")]
 pub(super) struct WorkerOffer<'a> {

@@ -180,7 +180,7 @@ async fn fits(job: &Job, submission: &Value, client: &Client) -> Result<bool, Fa
         Err(removed) if removed.has_code("unknown_job") => return Ok(false),
         answer => answer?,
     };
-    Ok(answer.same_output == Some(true) || (answer.same && job.state != JobState::Completed))
+    Ok(answer.same_output || (answer.same && job.state != JobState::Completed))
 }
 
 /// An input prefers a job with its whole name. Then it prefers a completed job, a member, and a newer job.
