@@ -54,7 +54,7 @@ pub struct Capabilities {
     /// account on chain that the worker is paid to, 0x…; empty: none
     #[prost(string, tag = "15")]
     pub payout_address: ::prost::alloc::string::String,
-    /// parts of the protocol that it supports beyond the first release: logs, resources
+    /// parts of the protocol that it supports: logs, resources
     #[prost(string, repeated, tag = "16")]
     pub features: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// of the job types that take more than an input
@@ -75,16 +75,16 @@ pub struct Capabilities {
     /// job types that post to a fixed URL
     #[prost(string, repeated, tag = "22")]
     pub http_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// in the order of `models`; feature level 5
+    /// in the order of `models`
     #[prost(message, repeated, tag = "23")]
     pub model_terms: ::prost::alloc::vec::Vec<ModelTerms>,
     /// the server has /v1/responses
     #[prost(bool, tag = "24")]
     pub has_responses: bool,
-    /// they take only jobs of known clients; feature level 6
+    /// they take only jobs of known clients
     #[prost(string, repeated, tag = "25")]
     pub client_code_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// the newest that the driver supports, such as 12.4; feature level 6
+    /// the newest that the driver supports, such as 12.4
     #[prost(string, tag = "26")]
     pub cuda_version: ::prost::alloc::string::String,
 }

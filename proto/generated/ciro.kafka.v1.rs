@@ -56,22 +56,21 @@ pub struct Job {
     pub settlement_confirmation: ::core::option::Option<::prost::alloc::string::String>,
     /// settlement {policy, confirmation}
     ///
-    /// a label, such as a file's name; needs feature level 3
+    /// a label, such as a file's name
     #[prost(string, optional, tag = "19")]
     pub name: ::core::option::Option<::prost::alloc::string::String>,
-    /// how long a run waits for its offline worker; needs feature level 3
+    /// how long a run waits for its offline worker
     #[prost(uint32, optional, tag = "20")]
     pub disconnect_grace_secs: ::core::option::Option<u32>,
-    /// uploaded files for the job's command; needs feature level 3
+    /// uploaded files for the job's command
     #[prost(message, repeated, tag = "21")]
     pub files: ::prost::alloc::vec::Vec<Attachment>,
-    /// variables for the job's command; needs feature level 3
+    /// variables for the job's command
     #[prost(map = "string, string", tag = "22")]
     pub env: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// needs feature level 3, as the next four do
     #[prost(message, optional, tag = "23")]
     pub resources: ::core::option::Option<Resources>,
     /// of a container, such as python:3.12
@@ -85,64 +84,63 @@ pub struct Job {
     /// the result is the directory /work/outputs
     #[prost(bool, optional, tag = "27")]
     pub outputs: ::core::option::Option<bool>,
-    /// jobs to wait for: ids, or key:KEY for an earlier record; feature level 3
+    /// jobs to wait for: ids, or key:KEY for an earlier record
     #[prost(string, repeated, tag = "28")]
     pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// if present, also when empty, results of strangers are checked; feature level 4
+    /// if present, also when empty, results of strangers are checked
     #[prost(message, optional, tag = "29")]
     pub check: ::core::option::Option<Check>,
-    /// pay for the time used, not the whole bid; feature level 4
+    /// pay for the time used, not the whole bid
     #[prost(bool, optional, tag = "30")]
     pub metered: ::core::option::Option<bool>,
-    /// wait only for the end of the parents; feature level 4
+    /// wait only for the end of the parents
     #[prost(bool, optional, tag = "31")]
     pub allow_failed_parents: ::core::option::Option<bool>,
-    /// the job whose output is the input, named as in after; feature level 4
+    /// the job whose output is the input, named as in after
     #[prost(string, optional, tag = "32")]
     pub input_of: ::core::option::Option<::prost::alloc::string::String>,
-    /// keep the image's HOME and working directory; feature level 4
+    /// keep the image's HOME and working directory
     #[prost(bool, optional, tag = "33")]
     pub image_defaults: ::core::option::Option<bool>,
-    /// in place of the image's; empty = none; feature level 4
+    /// in place of the image's; empty = none
     #[prost(string, optional, tag = "34")]
     pub entrypoint: ::core::option::Option<::prost::alloc::string::String>,
-    /// store the directory outputs at this interval; feature level 4
+    /// store the directory outputs at this interval
     #[prost(uint32, optional, tag = "35")]
     pub save_every_secs: ::core::option::Option<u32>,
     /// the first attempt finds it in outputs
     #[prost(message, optional, tag = "36")]
     pub resume_from: ::core::option::Option<Checkpoint>,
-    /// uploaded files that the job only reads; feature level 4
+    /// uploaded files that the job only reads
     #[prost(message, repeated, tag = "37")]
     pub shared: ::prost::alloc::vec::Vec<Attachment>,
-    /// for the type `model`; feature level 4
+    /// for the type `model`
     #[prost(string, optional, tag = "38")]
     pub model: ::core::option::Option<::prost::alloc::string::String>,
     /// by default /v1/chat/completions
     #[prost(string, optional, tag = "39")]
     pub model_path: ::core::option::Option<::prost::alloc::string::String>,
-    /// 0: any price; feature level 5
+    /// 0: any price
     #[prost(double, optional, tag = "40")]
     pub max_price_factor: ::core::option::Option<f64>,
-    /// feature level 5
     #[prost(message, optional, tag = "41")]
     pub model_limits: ::core::option::Option<ModelLimits>,
-    /// time to save after SIGTERM; feature level 5
+    /// time to save after SIGTERM
     #[prost(uint32, optional, tag = "42")]
     pub save_grace_secs: ::core::option::Option<u32>,
-    /// keep the process for the next such job; feature level 6
+    /// keep the process for the next such job
     #[prost(uint32, optional, tag = "43")]
     pub keep_warm_secs: ::core::option::Option<u32>,
-    /// false: no attempt follows a checkpoint; feature level 8
+    /// false: no attempt follows a checkpoint
     #[prost(bool, optional, tag = "44")]
     pub resumable: ::core::option::Option<bool>,
-    /// makes the job a run; feature level 8
+    /// makes the job a run
     #[prost(message, optional, tag = "45")]
     pub run: ::core::option::Option<RunLabels>,
-    /// allowed or required; feature level 8
+    /// allowed or required
     #[prost(string, optional, tag = "46")]
     pub ssh: ::core::option::Option<::prost::alloc::string::String>,
-    /// may pass its client's limit, and gives way; feature level 8
+    /// may pass its client's limit, and gives way
     #[prost(bool, optional, tag = "47")]
     pub preemptible: ::core::option::Option<bool>,
 }
@@ -191,7 +189,7 @@ pub struct Check {
     /// or the arguments with which the job's image judges it
     #[prost(string, repeated, tag = "5")]
     pub args: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// take held results if the batch is not repeatable; feature level 5
+    /// take held results if the batch is not repeatable
     #[prost(bool, optional, tag = "6")]
     pub deliver_unchecked: ::core::option::Option<bool>,
 }
@@ -218,7 +216,7 @@ pub struct Resources {
     /// words of the cards' name, such as H100
     #[prost(string, optional, tag = "4")]
     pub gpu_model: ::core::option::Option<::prost::alloc::string::String>,
-    /// such as 12.4; feature level 6, as the next two
+    /// such as 12.4
     #[prost(string, optional, tag = "5")]
     pub min_cuda: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "6")]
@@ -247,7 +245,7 @@ pub struct Attachment {
     /// or a directory with the outputs of these jobs
     #[prost(string, repeated, tag = "6")]
     pub outputs_of: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// in shared: workers download the file from there; feature level 5
+    /// in shared: workers download the file from there
     #[prost(string, optional, tag = "7")]
     pub uri: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -296,7 +294,6 @@ pub struct Requirements {
     /// 0 to 1000
     #[prost(uint32, optional, tag = "8")]
     pub min_reputation: ::core::option::Option<u32>,
-    /// needs feature level 4
     #[prost(message, optional, tag = "9")]
     pub workers: ::core::option::Option<WorkerChoice>,
 }
@@ -328,7 +325,7 @@ pub struct Retry {
     /// 300000
     #[prost(uint64, optional, tag = "4")]
     pub max_delay_ms: ::core::option::Option<u64>,
-    /// an exit code of the program is not retried; feature level 4
+    /// an exit code of the program is not retried
     #[prost(bool, optional, tag = "5")]
     pub exit_is_final: ::core::option::Option<bool>,
 }

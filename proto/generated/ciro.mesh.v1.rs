@@ -24,8 +24,7 @@ pub struct Announcement {
     /// multiaddrs with /p2p/: hints for workers
     #[prost(string, repeated, tag = "5")]
     pub coordinators: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Only from version 0.2.0 and earlier: the share of the receivers that are asked to bid; 0: all. wire::is_asked
-    /// chooses them by term and seq.
+    /// not used
     #[prost(uint32, tag = "10")]
     pub asked_permille: u32,
     /// Not 0: this message has no jobs, and says that its sender started this long ago. Older connections to it are dead.
@@ -92,13 +91,11 @@ pub struct OpenJob {
     pub resources: ::core::option::Option<super::super::job::v1::Resources>,
     #[prost(string, tag = "16")]
     pub image: ::prost::alloc::string::String,
-    /// absent from coordinators of version 0.2.0 and earlier
     #[prost(message, optional, tag = "17")]
     pub payment: ::core::option::Option<Payment>,
-    /// absent from coordinators of version 0.3.0 and earlier
     #[prost(string, tag = "18")]
     pub model: ::prost::alloc::string::String,
-    /// 0: no checkpoints, or a coordinator of version 0.3.0 or earlier
+    /// 0: no checkpoints
     #[prost(uint32, tag = "19")]
     pub save_every_secs: u32,
     /// of the checkpoint that the attempt would start from
@@ -146,7 +143,7 @@ pub struct Payment {
     /// a metered job may not pay for a failure before this time
     #[prost(uint32, tag = "4")]
     pub free_failure_ms: u32,
-    /// of a request to a model, from feature level 5 on
+    /// of a request to a model
     #[prost(message, optional, tag = "5")]
     pub token_limits: ::core::option::Option<TokenLimits>,
     /// a stranger's result is paid only if its lot passes a check
@@ -208,7 +205,7 @@ pub struct Bid {
     pub price: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "4")]
     pub expected_ms: u32,
-    /// The part of the price that a completed job pays only for the time used, from feature level 5 on. It is not in the
+    /// The part of the price that a completed job pays only for the time used. It is not in the
     /// Merkle tree.
     #[prost(bytes = "bytes", tag = "5")]
     pub hourly_part: ::prost::bytes::Bytes,
@@ -260,7 +257,6 @@ pub struct Heartbeat {
     /// as in Bids
     #[prost(fixed64, tag = "20")]
     pub reach: u64,
-    /// absent from workers of version 0.6.0 and earlier
     #[prost(message, optional, tag = "21")]
     pub terms: ::core::option::Option<WorkerTerms>,
 }
@@ -297,7 +293,7 @@ pub struct TypeTerms {
     #[prost(uint64, tag = "6")]
     pub checkpoint_bytes: u64,
 }
-/// Member to member, at feature level 4: heartbeats that only the sender has received.
+/// Member to member: heartbeats that only the sender has received.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatBatch {
     #[prost(message, repeated, tag = "1")]
@@ -391,8 +387,6 @@ pub struct Standing {
     #[prost(message, repeated, tag = "9")]
     pub unsuitable: ::prost::alloc::vec::Vec<UnsuitableJobs>,
     /// The rest is only in a full answer, which a busy node may not give.
-    ///
-    /// absent below feature level 4
     #[prost(message, optional, tag = "10")]
     pub earnings: ::core::option::Option<Earnings>,
     #[prost(message, repeated, tag = "11")]
@@ -779,7 +773,7 @@ pub struct Assignment {
     /// the time that the job asks for between SIGTERM and SIGKILL
     #[prost(uint32, tag = "26")]
     pub save_grace_secs: u32,
-    /// the cluster knows the fields of SaveCheckpoint that need feature level 5
+    /// set for every job with checkpoints, because workers of 0.7.0 ask for it
     #[prost(bool, tag = "27")]
     pub takes_parts: bool,
     /// about the checkpoint, for the job's log
@@ -802,13 +796,12 @@ pub struct Assignment {
     /// with keep_warm_secs: jobs with the same digest and the same secrets may share a process
     #[prost(bytes = "bytes", tag = "34")]
     pub process_digest: ::prost::bytes::Bytes,
-    /// from feature level 5 on
     #[prost(message, optional, tag = "35")]
     pub pay_terms: ::core::option::Option<PayTerms>,
     /// the job is a run: it has the field run
     #[prost(bool, tag = "36")]
     pub is_run: bool,
-    /// a checkpoint of any size may have parts; from feature level 8 on
+    /// the same. A worker refuses a job with checkpoints that lacks it
     #[prost(bool, tag = "37")]
     pub takes_small_parts: bool,
     /// the job's client may enter it, if the owner allows that for its type
@@ -901,7 +894,7 @@ pub struct LogRef {
     /// both streams, in the order in which they were printed
     #[prost(bool, tag = "3")]
     pub merged: bool,
-    /// answer when there are bytes or the attempt has ended, or after 2 s. Older workers answer at once
+    /// answer when there are bytes or the attempt has ended, or after 2 s
     #[prost(bool, tag = "4")]
     pub wait: bool,
 }
@@ -976,8 +969,6 @@ pub struct SaveCheckpoint {
     /// the attempt's run time when the checkpoint was packed
     #[prost(uint64, tag = "4")]
     pub used_ms: u64,
-    /// The rest needs feature level 5.
-    ///
     /// in order; the receiver copies those that it lacks
     #[prost(message, repeated, tag = "5")]
     pub parts: ::prost::alloc::vec::Vec<super::super::job::v1::FileRef>,
@@ -999,7 +990,7 @@ pub struct SaveCheckpoint {
     #[prost(message, optional, tag = "10")]
     pub kept: ::core::option::Option<super::super::job::v1::FileRef>,
 }
-/// A part of a client's upload, for the member at which the upload began. Needs feature level 4.
+/// A part of a client's upload, for the member at which the upload began.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UploadPart {
     /// JSON: the file, and what to do

@@ -246,5 +246,5 @@ async fn release(client: &consensus::Handle, child: &Job, tasks: &Tasks) -> Resu
         }
     }
     let sources: Vec<&Job> = child.spec.output_parents().filter_map(|id| known.get(&id).map(AsRef::as_ref)).collect();
-    Ok(ChildCommand::release(job, &sources, client.read(State::level)))
+    Ok(ChildCommand::release(job, &sources))
 }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ciro_consensus as consensus;
 use ciro_domain::Command;
-use ciro_domain::basics::feature_level::MARKET;
 
 use super::{Options, PeriodicDuty, TermContext};
 
@@ -20,7 +19,7 @@ impl PeriodicDuty for CurrencyDuty {
 
     async fn step(&mut self, term: &TermContext) -> Result<(), consensus::Error> {
         let Some(contract) = term.context.chain.as_ref().and_then(|chain| chain.view().contract) else { return Ok(()) };
-        if term.context.client.read(|state| state.level() >= MARKET && state.currency() != contract.currency.as_ref()) {
+        if term.context.client.read(|state| state.currency() != contract.currency.as_ref()) {
             term.record(Self::NAME, vec![Command::SetCurrency(contract.currency)]).await?;
         }
         Ok(())

@@ -21,7 +21,6 @@ use ciro_base::telemetry::{metrics, traces};
 use ciro_base::wire::proto::job::v1 as job_proto;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
-use ciro_domain::basics::feature_level::{EXTENSIONS, Rule};
 use ciro_domain::jobs::extension::JobExtension;
 use ciro_domain::jobs::run::Run;
 use ciro_domain::market::waiting_slots::{BACKLOG_MS, SHORT_MIN_MS, WAIT_FACTOR};
@@ -103,8 +102,6 @@ pub(super) struct Item {
     payload: Option<Arc<[u8]>>,
     lease_ms: u64,
     file_max_bytes: u64,
-    /// The cluster's feature level.
-    level: u32,
     wait_ms: u32,
     payment: proto::Payment,
     pay_terms: Option<proto::PayTerms>,
@@ -166,7 +163,7 @@ pub(super) fn choose(
             Due::Doubtful => (&mut doubtful, doubtful_max),
         };
         let payload = state.payload(job.id).cloned();
-        let file_max_bytes = if state.level() >= EXTENSIONS { state.files().quotas().file_bytes } else { 0 };
+        let file_max_bytes = state.files().quotas().file_bytes;
         let lease_ms = award.lease_until.since(at);
         let item = Item {
             job: Arc::clone(job),
@@ -174,7 +171,6 @@ pub(super) fn choose(
             payload,
             lease_ms,
             file_max_bytes,
-            level: state.level(),
             wait_ms: state.wait_ms(award),
             payment: wire::payment(state, job),
             pay_terms: wire::pay_terms(state, job, key.1),
@@ -211,9 +207,8 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes, level, wait_ms, payment, pay_terms, warm } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment, pay_terms, warm } = item;
     let input = &job.spec.input;
-    let saves_by = |rule: Rule| job.spec.saves() && *level >= rule.level();
     let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
 
     // A worker downloads a parent's output like any stored file.
@@ -233,8 +228,8 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         save_grace_secs: job.spec.save_grace_secs().unwrap_or(0),
         keep_warm_secs: warm.map_or(0, |warm| warm.idle_secs),
         process_digest: warm.map(|warm| bytes::Bytes::copy_from_slice(&warm.digest.0)).unwrap_or_default(),
-        takes_parts: saves_by(Rule::CheckpointHistory),
-        takes_small_parts: saves_by(Rule::SmallCheckpointParts),
+        takes_parts: job.spec.saves(),
+        takes_small_parts: job.spec.saves(),
         disk: wire::disk_need(&job.spec),
         notes: job.notes_on_start(*attempt),
         shared: job.spec.shared().iter().map(wire::attachment_to_proto).collect(),
@@ -343,7 +338,7 @@ pub(super) fn outcomes(
             }
             info!(job = %job, attempt, worker = %worker, code = item.code, "assignment declined");
             if item.code == wire::NOT_READY {
-                return state.not_ready_command(job, attempt, worker);
+                return Command::NotReady { job, attempt, worker };
             }
             Command::Decline { job, attempt, worker }
         })

@@ -38,13 +38,14 @@ fn correction(configured: &Rules, state: &State) -> Option<Command> {
 #[cfg(test)]
 mod tests {
     use ciro_domain::apply::Position;
+    use ciro_domain::testing::fixtures;
     use ciro_domain::{LogEntry, Timestamp};
 
     use super::*;
 
     #[test]
     fn what_is_configured_is_said_once() {
-        let mut state = State::default();
+        let mut state = fixtures::empty();
         assert_eq!(correction(&Rules::default(), &state), None);
         let configured = Rules { completed: 40, ..Rules::default() };
         let said = correction(&configured, &state).unwrap();

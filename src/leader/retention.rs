@@ -145,7 +145,7 @@ mod tests {
 
     /// Five jobs that ended at 1 s to 5 s: each of the first three in a segment of its own, two in memory.
     fn five_jobs() -> State {
-        let mut state = State::default();
+        let mut state = fixtures::empty();
         apply(&mut state, Timestamp(0), vec![Command::Retain(Retain::Hold { hot: 2, batch: 1 })]);
         for n in 1..=5 {
             let (id, fingerprint, spec) = (JobId([n; 16]), Digest::of(&[n]), fixtures::spec());
@@ -182,10 +182,10 @@ mod tests {
     #[test]
     fn a_state_as_configured_asks_for_nothing() {
         let retention = Retention { hot: 100_000, ..Retention::default() };
-        assert!(retention.commands(&State::default(), Timestamp(1), None).is_empty());
+        assert!(retention.commands(&fixtures::empty(), Timestamp(1), None).is_empty());
         let fewer = Retention { hot: 64, ..Retention::default() };
         let wanted = [Command::Retain(Retain::Hold { hot: 64, batch: 256 })];
-        assert_eq!(fewer.commands(&State::default(), Timestamp(1), None), wanted);
+        assert_eq!(fewer.commands(&fixtures::empty(), Timestamp(1), None), wanted);
     }
 
     #[test]

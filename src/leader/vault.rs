@@ -9,7 +9,6 @@ use ciro_base::clock::{self, Backoff};
 use ciro_base::telemetry::alarms::{Alarm, AlarmKind};
 use ciro_chain::vault::Summary;
 use ciro_chain::{self as chain, Handle, VaultOptions};
-use ciro_domain::basics::feature_level::{BILLS, needs};
 use ciro_domain::basics::felt::Felt;
 use ciro_domain::money::chain::Block;
 use ciro_domain::money::vault::{Contents, Terms, VaultCommand, VaultId};
@@ -113,9 +112,6 @@ impl VaultReader {
 
     /// Credit ends for good, so the vault is checked first.
     async fn begin(&self, id: VaultId, options: VaultOptions) -> Result<(), Error> {
-        if self.read(State::level) < BILLS {
-            return Err(chain::Error::Unfit(needs(BILLS)).into());
-        }
         let (summary, _) = self.chain.check_vault(id.address).await?;
         self.terms(&summary, options)?;
         if let Some(why) = self.other_coordinator(&summary) {

@@ -53,14 +53,10 @@ impl Chosen {
         self.shown.remove(peer);
     }
 
-    /// False for workers of version 0.2.0 and earlier.
-    pub fn reaches(&self, peer: &PeerId) -> bool {
-        self.events.is_some() && self.subscribers.contains(peer)
-    }
-
-    /// Makes `receivers` the subscribers of the topic.
-    pub fn show(&mut self, gossip: &mut gossip::Behaviour, receivers: HashSet<PeerId>) {
+    /// Makes those of `workers` the subscribers of the topic that have asked for it.
+    pub fn show(&mut self, gossip: &mut gossip::Behaviour, workers: impl Iterator<Item = PeerId>) {
         let Some((subscribe, unsubscribe)) = &self.events else { return };
+        let receivers: HashSet<PeerId> = workers.filter(|worker| self.subscribers.contains(worker)).collect();
         let gone = self.shown.difference(&receivers).map(|peer| (peer, unsubscribe));
         let added = receivers.difference(&self.shown).map(|peer| (peer, subscribe));
         for (peer, event) in gone.chain(added) {

@@ -14,7 +14,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ciro_base::wire;
 use ciro_domain::PeerId;
 use libp2p::gossipsub::{
     self, ConfigBuilder, IdentTopic, IdentityTransform, MaxCountSubscriptionFilter, Message, MessageAcceptance,
@@ -176,27 +175,20 @@ impl Topics {
         let whole = self.of(topic);
         match audience {
             Audience::Everyone => whole.clone(),
-            Audience::Chosen { .. } => IdentTopic::new(format!("{whole}/{CHOSEN}")),
-            Audience::Group(group) => IdentTopic::new(format!("{whole}/{group}")),
-            Audience::One(peer) | Audience::Worker(peer) | Audience::Private(peer) => {
-                IdentTopic::new(format!("{whole}/{peer}"))
-            }
+            Audience::Chosen(_) => IdentTopic::new(format!("{whole}/{CHOSEN}")),
+            Audience::One(peer) => IdentTopic::new(format!("{whole}/{peer}")),
         }
     }
 
     pub fn chosen(&self) -> IdentTopic {
-        self.part(Topic::Announcements, &Audience::Chosen { workers: vec![], is_private: false })
+        self.part(Topic::Announcements, &Audience::Chosen(vec![]))
     }
 
     /// The topic that a gossipsub topic belongs to.
     pub fn find(&self, hash: &TopicHash) -> Option<Topic> {
         let is_part = |topic: Topic, rest: &str| match (topic, rest.strip_prefix('/')) {
             (_, None) => rest.is_empty(),
-            (Topic::Announcements, Some(part)) => {
-                part == CHOSEN
-                    || (0..wire::GROUPS).any(|group| *part == group.to_string())
-                    || part.parse::<PeerId>().is_ok()
-            }
+            (Topic::Announcements, Some(part)) => part == CHOSEN,
             (Topic::Bids, Some(peer)) => peer.parse::<PeerId>().is_ok(),
             (Topic::Heartbeats, Some(_)) => false,
         };
@@ -216,11 +208,7 @@ impl Topics {
                 all.push(self.part(Topic::Bids, &Audience::One(me)));
                 all
             }
-            Role::Worker => [Audience::Everyone, Audience::Group(wire::group(me)), Audience::Worker(me)]
-                .iter()
-                .map(|part| self.part(Topic::Announcements, part))
-                .chain([self.chosen()])
-                .collect(),
+            Role::Worker => vec![self.of(Topic::Announcements).clone(), self.chosen()],
         }
     }
 }
@@ -252,7 +240,7 @@ pub(super) fn behaviour(
         .map_err(|error| setup(&error))?;
     let thresholds = PeerScoreThresholds { graylist_threshold: GRAYLIST_SCORE, ..PeerScoreThresholds::default() };
     gossip.with_peer_score(scores, thresholds).map_err(|error| setup(&error))?;
-    // The metrics must see the subscriptions. They count only 50 other topics, and each worker brings one of its own.
+    // The metrics must see the subscriptions.
     if let Some(registry) = registry {
         gossip = measured(gossip, registry);
     }

@@ -4,9 +4,9 @@
 //! messages on other topics are dropped silently too, after their signatures were checked. The mesh counts both kinds
 //! and disconnects peers that continue, so this wrapper reads the connections' events before gossipsub does.
 //!
-//! It also drops subscriptions to the topic of another peer, with which a stranger could hear of private jobs.
+//! It also drops subscriptions to the topic of another peer, with which a stranger could read the bids for a coordinator.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -53,11 +53,9 @@ impl Behaviour {
         Self { gossip, shared, noted: VecDeque::new(), chosen: Chosen::new(topics.chosen().hash()) }
     }
 
-    /// Addresses the next message for [`super::Audience::Chosen`]. Returns the workers that it will not reach.
-    pub fn choose(&mut self, workers: impl Iterator<Item = PeerId>) -> HashSet<PeerId> {
-        let (reached, others) = workers.partition(|worker| self.chosen.reaches(worker));
-        self.chosen.show(&mut self.gossip, reached);
-        others
+    /// Addresses the next message for [`super::Audience::Chosen`].
+    pub fn choose(&mut self, workers: impl Iterator<Item = PeerId>) {
+        self.chosen.show(&mut self.gossip, workers);
     }
 
     fn note_excess(&mut self, from: PeerId, messages: usize) {

@@ -167,23 +167,17 @@ impl Topic {
 pub enum Audience {
     /// Every subscriber; coordinators forward the message.
     Everyone,
-    /// Workers of a group ([`ciro_base::wire::group`]) that the publisher is connected to.
-    Group(u8),
     /// This coordinator, if the publisher is connected to it; else every subscriber.
     One(PeerId),
-    /// This worker, if the publisher is connected to it. A worker of an older build gets the message with its group.
-    Worker(PeerId),
-    /// This worker and nobody else. The message is lost if the worker is not connected, or is of an older build.
-    Private(PeerId),
-    /// These workers, with one signature. Those of older builds are addressed as `Private` or as `Worker`.
-    Chosen { workers: Vec<PeerId>, is_private: bool },
+    /// Those of these workers that the publisher is connected to, and nobody else. The message has one signature.
+    Chosen(Vec<PeerId>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// Subscribes to all topics, and to bids addressed to itself.
     Coordinator,
-    /// Subscribes to announcements only, for all, for its group and for itself; publishes to the other topics without subscribing.
+    /// Subscribes to announcements only, for all and for chosen workers; publishes to the other topics without subscribing.
     Worker,
 }
 

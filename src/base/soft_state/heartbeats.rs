@@ -82,7 +82,7 @@ pub struct LastHeartbeat {
     pub unavailable: Vec<UnavailableType>,
     /// The worker is idle, and may be silent for [`REST_TOLERATED`].
     pub rests: bool,
-    /// `None`: an older worker.
+    /// `None` if the heartbeat does not have them.
     pub terms: Option<Arc<proto::WorkerTerms>>,
 }
 

@@ -1,16 +1,15 @@
-//! Messages between workers and coordinators: signed content, groups and replies.
+//! Messages between workers and coordinators: signed content and replies.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use ciro_domain::basics::feature_level::{BILLS, Rule};
 use ciro_domain::jobs::attempt_end::EARLY_MS;
 use ciro_domain::jobs::job::Source;
 use ciro_domain::market::bid_proof;
 use ciro_domain::money::currency::Currency;
 use ciro_domain::money::model_tokens::Tokens;
 use ciro_domain::workers::worker::Capabilities;
-use ciro_domain::{Digest, Job, JobId, PeerId, State, WorkerId};
+use ciro_domain::{Digest, Job, JobId, PeerId, State};
 use prost::Message;
 
 use super::convert::token_prices_to_proto;
@@ -37,9 +36,8 @@ pub fn parse_attempt(from: Option<&proto::AttemptRef>) -> Option<(JobId, u32)> {
 /// How a job pays, as workers are told.
 pub fn payment(state: &State, job: &Job) -> proto::Payment {
     let client = if let Source::Client(client) = job.source { state.access().client_name(client) } else { None };
-    let may_be_repeated =
-        job.spec.is_metered() && state.follows(Rule::RepeatEarlyFailures) && job.may_repeat_early_failure();
-    let limits = job.spec.model().filter(|_| state.follows(Rule::WholeAnswers)).map(|_| job.spec.token_limits());
+    let may_be_repeated = job.spec.is_metered() && job.may_repeat_early_failure();
+    let limits = job.spec.model().map(|_| job.spec.token_limits());
     proto::Payment {
         token_limits: limits.map(|it| proto::TokenLimits { input: it.input, output: it.output }),
         settled: job.spec.is_settled(),
@@ -55,7 +53,7 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
 
 /// The terms on which an attempt will be paid. Token prices are fixed by the award.
 pub fn pay_terms(state: &State, job: &Job, attempt: u32) -> Option<proto::PayTerms> {
-    let declared = &state.worker(job.run(attempt)?.award.worker).filter(|_| state.level() >= BILLS)?.capabilities;
+    let declared = &state.worker(job.run(attempt)?.award.worker)?.capabilities;
     let prices = job.token_prices(attempt).or_else(|| declared.model_terms(&job.spec.model()?.name).prices);
     let payout_address = declared.payout_address.map(|address| address.to_string()).unwrap_or_default();
     Some(proto::PayTerms { payout_address, token_prices: prices.map(token_prices_to_proto) })
@@ -107,24 +105,6 @@ pub fn signed_bids(bids: &proto::Bids) -> Option<Vec<u8>> {
     Some(bids_head(bids).statement(&bids_tree(bids)?.root()))
 }
 
-/// Whether an announcement asks `worker`. Each round selects another random share of the workers, and every node
-/// computes the same one.
-pub fn is_asked(worker: WorkerId, term: u64, seq: u64, asked_permille: u32) -> bool {
-    if asked_permille == 0 {
-        return true;
-    }
-    let drawn = Digest::of(&[&worker.0[..], &term.to_be_bytes(), &seq.to_be_bytes()].concat());
-    first_u64(&drawn) % 1_000 < u64::from(asked_permille)
-}
-
-/// Number of groups of workers that coordinators of version 0.2.0 and earlier address.
-pub const GROUPS: u8 = 32;
-
-/// The group of `worker`.
-pub fn group(worker: WorkerId) -> u8 {
-    worker.0[0] % GROUPS
-}
-
 /// An id for a set of coordinators, independent of their order. Never 0.
 pub fn reach(coordinators: &BTreeSet<PeerId>) -> u64 {
     let ids: Vec<u8> = coordinators.iter().flat_map(|id| id.0).collect();
@@ -159,24 +139,6 @@ pub fn signed_result(job: JobId, attempt: u32, output_sha256: &Digest) -> Vec<u8
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_share_that_is_asked_is_about_what_was_said_and_another_each_round() {
-        let worker = |n: u32| {
-            let mut id = WorkerId::default();
-            id.0[..4].copy_from_slice(&n.to_be_bytes());
-            id
-        };
-        let asked = |seq, permille| (0..1_000).filter(|n| is_asked(worker(*n), 3, seq, permille)).collect::<Vec<u32>>();
-        assert_eq!(asked(1, 0).len(), 1_000, "0 is everybody");
-        assert_eq!(asked(1, 1_000).len(), 1_000);
-        for permille in [20, 100, 500] {
-            let (some, others) = (asked(1, permille), asked(2, permille));
-            let most = permille as usize;
-            assert!((most / 2..most * 3 / 2).contains(&some.len()), "{} of 1000 at {permille}", some.len());
-            assert_ne!(some, others);
-        }
-    }
 
     #[test]
     fn a_reach_names_a_set() {

@@ -106,11 +106,11 @@ pub enum ChildCommand {
 }
 
 impl ChildCommand {
-    /// Releases a child at this feature level. `parents` are those whose outputs it gets, in their order.
-    pub fn release(job: JobId, parents: &[&Job], level: u32) -> Self {
+    /// Releases a child. `parents` are those whose outputs it gets, in their order.
+    pub fn release(job: JobId, parents: &[&Job]) -> Self {
         let outputs = parents.iter().map(|parent| ParentOutput::of(parent)).collect();
         let is_untrusted = parents.iter().any(|parent| parent.outcome.is_some() && !parent.is_result_trusted());
-        match is_untrusted && level >= crate::basics::feature_level::Rule::TrustedInputs.level() {
+        match is_untrusted {
             true => Self::ReleaseUntrusted { job, outputs },
             false => Self::Release { job, outputs },
         }

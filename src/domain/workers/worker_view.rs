@@ -45,6 +45,6 @@ impl Worker {
 impl State {
     /// Whether each worker sends its heartbeats to one node, and few of them while it is idle.
     pub fn is_crowd(&self) -> bool {
-        self.present_workers > CROWD && self.level >= crate::basics::feature_level::MARKET
+        self.present_workers > CROWD
     }
 }

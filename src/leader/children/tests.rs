@@ -15,7 +15,7 @@ use super::*;
 const WORKER: PeerId = PeerId([1; 32]);
 
 fn start() -> State {
-    fixtures::state(WORKER, 4, [], (2..=4).map(|to| Command::RaiseLevel { to }).collect())
+    fixtures::state(WORKER, 4, [], vec![])
 }
 
 fn id(number: usize) -> JobId {

@@ -109,7 +109,7 @@ mod tests {
     fn no_end_is_missed_with_two_leaders_restores_lost_answers_and_equal_milliseconds() {
         for seed in 0..200 {
             let mut rng = StdRng::seed_from_u64(seed);
-            let writer = || Writer { state: State::default(), batch: 0, cursor: Cursor::at(Timestamp(0)) };
+            let writer = || Writer { state: fixtures::empty(), batch: 0, cursor: Cursor::at(Timestamp(0)) };
             let (mut leader, mut deposed) = (writer(), writer());
             let (mut database, mut copy) = (Database::default(), Database::default());
             for _ in 0..100 {

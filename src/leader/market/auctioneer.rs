@@ -396,7 +396,7 @@ impl Auctioneer {
         let lease_ms = millis(lease.min(FIRST_LEASE));
         let assign = |Win { job, attempt, worker, price, hourly_part, evidence }| {
             let evidence = PackedEvidence::of(evidence);
-            match hourly_part.0 > 0 && self.planner.charges_time_used {
+            match hourly_part.0 > 0 {
                 true => Command::AssignHourly { job, attempt, worker, price, lease_ms, evidence, hourly_part },
                 false => Command::Assign { job, attempt, worker, price, lease_ms, evidence },
             }

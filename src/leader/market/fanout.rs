@@ -172,7 +172,7 @@ impl Recipients {
 
     pub fn audience(&self) -> Audience {
         match &self.workers {
-            Some(workers) => Audience::Chosen { workers: workers.iter().copied().collect(), is_private: false },
+            Some(workers) => Audience::Chosen(workers.iter().copied().collect()),
             None => Audience::Everyone,
         }
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use ciro_domain::jobs::resources::Room;
 use ciro_domain::workers::matching::Class;
 use ciro_domain::workers::reputation::is_banned;
-use ciro_domain::workers::worker::Liveness;
+use ciro_domain::workers::worker::{Liveness, is_too_old};
 use ciro_domain::{Job, State, Worker, WorkerId, WorkerView};
 
 use super::pool::Pool;
@@ -75,6 +75,7 @@ pub(super) struct Fleet {
 pub(super) fn accepts_jobs(state: &State, worker: &Worker) -> bool {
     worker.verdict == Liveness::Online
         && !worker.draining
+        && !is_too_old(&worker.version)
         && !is_banned(worker, state.now())
         && state.access().admits(worker.id)
 }

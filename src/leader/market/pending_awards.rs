@@ -143,6 +143,7 @@ mod tests {
     use ciro_domain::jobs::job::{Input, Source};
     use ciro_domain::jobs::messages::Submit;
     use ciro_domain::market::auction::Evidence;
+    use ciro_domain::testing::fixtures;
     use ciro_domain::workers::worker::{Capabilities, Location};
     use ciro_domain::{Command, Digest, JobSpec, LogEntry, PeerId, Price};
 
@@ -159,7 +160,7 @@ mod tests {
     }
 
     fn state() -> State {
-        let mut state = State::default();
+        let mut state = fixtures::empty();
         let capabilities =
             Capabilities { job_types: vec!["sha256".to_owned()], max_parallel_jobs: 3, ..Capabilities::default() };
         let (location, version) = (Location::default(), String::new());

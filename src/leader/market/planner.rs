@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use ciro_base::soft_state::Refused;
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::jobs::outage_wait::OutageWaits;
 use ciro_domain::market::auction::{Bid, Win};
 use ciro_domain::workers::matching::class;
@@ -92,8 +91,6 @@ pub(crate) struct RoundPlanner {
     /// Why the last scan has passed over jobs.
     pub refused: Vec<Refused>,
     first_plan_at: Option<Timestamp>,
-    /// Whether the cluster's level records the hourly parts of bids.
-    pub charges_time_used: bool,
     pub(super) tailor: Tailor,
 
     congestion_window: CongestionWindow,
@@ -104,7 +101,6 @@ impl RoundPlanner {
     pub fn plan(&mut self, state: &State, input: &PlannerInput<'_>) -> Round {
         let (now, at) = (input.now, input.at);
         let mut vetting = self.update_fleet(state, input);
-        self.charges_time_used = state.follows(Rule::HourlyParts);
         self.passes.forget(state);
         self.backoffs.forget(state, now);
         self.backfill.review(state, &mut self.fleet, &self.backoffs, (now, at));
@@ -155,8 +151,7 @@ impl RoundPlanner {
         let leads_since = self.first_plan_at.unwrap_or(at);
         let (fleet, memory, record) = (&self.fleet, &self.memory.prices, &self.memory.record);
         let survey = Survey { state, fleet, vetting: &vetting, memory, record, at, leads_since };
-        let billed = if state.follows(Rule::CompareBills) { &jobs[..] } else { &[] };
-        let groups = survey.groups(billed, free_workers.keys().copied());
+        let groups = survey.groups(&jobs, free_workers.keys().copied());
         let purses = Purses::of(state, &jobs);
         Round { at, jobs, free_workers, involved: vec![], asked: Recipients::default(), vetting, groups, purses }
     }

@@ -289,7 +289,6 @@ pub(super) fn parse_bid(bid: &proto::Bid, worker: WorkerId, load_permille: u32, 
 mod tests {
     use ciro_domain::Command;
     use ciro_domain::access::AccessCommand;
-    use ciro_domain::basics::feature_level::ACCESS;
     use ciro_domain::testing::fixtures;
 
     use super::*;
@@ -369,15 +368,26 @@ mod tests {
     #[test]
     fn a_worker_that_is_no_longer_admitted_gets_no_new_jobs() {
         let worker = WorkerId::default();
-        let raise = Command::RaiseLevel { to: ACCESS };
         let [close, dismiss] =
             [AccessCommand::CloseAdmission, AccessCommand::DismissWorker { worker }].map(Command::Access);
         let able = |after| {
             let state = fixtures::state(worker, 1, [OPEN], after);
             state.workers().filter(|worker| crate::market::fleet::accepts_jobs(&state, worker)).count()
         };
-        assert_eq!(able(vec![raise.clone(), close.clone()]), 1, "closing a cluster admits the present workers");
-        assert_eq!(able(vec![raise, close, dismiss]), 0);
+        assert_eq!(able(vec![close.clone()]), 1, "closing a cluster admits the present workers");
+        assert_eq!(able(vec![close, dismiss]), 0);
+    }
+
+    #[test]
+    fn a_worker_before_the_floor_gets_no_new_jobs_until_it_is_upgraded() {
+        let worker = WorkerId::default();
+        let known = fixtures::state(worker, 1, [], vec![]).worker(worker).cloned().unwrap();
+        for (version, is_able) in [("0.6.0", false), ("0.7.0", true)] {
+            let (capabilities, location) = (known.capabilities.clone().into(), known.location.clone());
+            let register = Command::RegisterWorker { worker, capabilities, location, version: version.to_owned() };
+            let state = fixtures::state(worker, 1, [OPEN], vec![register]);
+            assert_eq!(crate::market::fleet::accepts_jobs(&state, state.worker(worker).unwrap()), is_able);
+        }
     }
 
     #[test]

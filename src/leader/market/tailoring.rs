@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire::proto::mesh::v1 as proto;
-use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::Audience;
 
@@ -29,7 +28,7 @@ fn is_private(job: &Job) -> bool {
 fn needs_tailoring(state: &State, job: &Job) -> bool {
     let is_compared = job.redundancy() > 1 && !job.runs.is_empty();
     let is_for_admitted = job.spec.secrets_file().is_some() && !state.access().is_closed();
-    state.level() >= MARKET && (is_private(job) || job.spec.check().is_some() || is_compared || is_for_admitted)
+    is_private(job) || job.spec.check().is_some() || is_compared || is_for_admitted
 }
 
 impl Tailor {
@@ -64,10 +63,9 @@ pub(crate) fn messages(round: &Round, mut whole: proto::Announcement) -> Vec<(Au
         by_offer.entry(offer).or_default().push(*id);
     }
     let all = by_offer.into_iter().map(|(offer, workers)| {
-        let is_private = round.jobs.iter().zip(&offer).any(|(job, is_offered)| *is_offered && is_private(job));
         let jobs =
             announced.iter().zip(offer).filter(|(_, is_offered)| *is_offered).map(|(job, _)| job.clone()).collect();
-        (Audience::Chosen { workers, is_private }, proto::Announcement { jobs, ..whole.clone() })
+        (Audience::Chosen(workers), proto::Announcement { jobs, ..whole.clone() })
     });
     all.filter(|(_, message)| !message.jobs.is_empty()).collect()
 }

@@ -2,7 +2,6 @@
 //!
 //! All of this lives only in the leader's memory. A new leader begins with the newest events.
 
-use ciro_domain::basics::feature_level::Rule;
 use ciro_domain::jobs::job::Cause;
 use ciro_domain::jobs::run::Vote;
 use ciro_domain::journal::{Entry, Event};
@@ -28,9 +27,6 @@ pub(crate) struct TrackRecord {
 impl TrackRecord {
     /// Reads the new events. `at` is the log's clock.
     pub fn follow(&mut self, state: &State, at: Timestamp) {
-        if !state.follows(Rule::CompareBills) && !state.follows(Rule::AvoidFailingWorkers) {
-            return;
-        }
         let last = state.journal().last_seq();
         for entry in state.journal().after(self.seen.max(last.saturating_sub(EVENTS_MAX as u64)), EVENTS_MAX) {
             self.read(state, &entry);

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ciro_domain::basics::feature_level::MARKET;
 use ciro_domain::basics::felt::Felt;
 use ciro_domain::jobs::job::Cause;
 use ciro_domain::jobs::resources::Room;
@@ -126,7 +125,7 @@ pub(crate) struct Vetting {
 impl Limit {
     /// A limit that accepts no doubt.
     pub fn strictest(state: &State, job: &Job) -> Self {
-        let compares = job.redundancy() > 1 && state.level() >= MARKET;
+        let compares = job.redundancy() > 1;
         let runs = job.runs.iter().filter(|run| compares && !run.is_disconnected() && !job.was_trusted(run.attempt));
         let voter = |id| Voter {
             payout_address: state.payout_address(id),
@@ -203,11 +202,7 @@ pub(super) fn is_last_attempt(job: &Job) -> bool {
 impl EarnedSlots {
     /// Nothing is limited in a closed cluster, or while no worker is proven.
     fn of(state: &State, census: &Census, view: &WorkerView, taken: &BTreeMap<WorkerId, Room>) -> Self {
-        if state.level() < MARKET
-            || state.access().is_closed()
-            || census.able_and_proven.is_empty()
-            || census.limited.is_empty()
-        {
+        if state.access().is_closed() || census.able_and_proven.is_empty() || census.limited.is_empty() {
             return Self::default();
         }
         let for_new = (state.unfinished_count() as u64 / NEW_SHARE).max(UNEARNED_JOBS);

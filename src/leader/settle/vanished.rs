@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::money::chain::{ChainCommand, ChainState, FinishedTransaction, JobStage};
 use ciro_domain::{JobId, State};
 use tracing::{error, warn};
@@ -31,11 +30,6 @@ impl<E: Environment> Settler<E> {
         if vanished.is_empty() {
             return Ok(());
         }
-        if self.env.read(State::level) < ACCESS {
-            let jobs: BTreeSet<JobId> = vanished.iter().flat_map(|known| known.jobs.iter().copied()).collect();
-            self.alarm_unsettled(jobs.len(), nonces.start, "the cluster's feature level is too low");
-            return Ok(());
-        }
         let context = self.context();
         let mut gone = BTreeSet::new();
         for known in &vanished {
@@ -49,18 +43,18 @@ impl<E: Environment> Settler<E> {
         }
         self.env.record(vec![ChainCommand::ForgetPayees]).await?;
         if !gone.is_empty() {
-            self.alarm_unsettled(gone.len(), nonces.start, "they are no longer in memory");
+            self.alarm_unsettled(gone.len(), nonces.start);
         }
         Ok(())
     }
 
     /// Raises an alarm for jobs whose stages vanished and can not be settled again.
-    fn alarm_unsettled(&mut self, jobs: usize, nonce: u64, why: &str) {
-        error!(jobs, nonce, why, "a reorganisation removed transactions that are not sent again");
+    fn alarm_unsettled(&mut self, jobs: usize, nonce: u64) {
+        error!(jobs, nonce, "a reorganisation removed transactions that are not sent again");
         let text = format!(
             "a reorganisation of the chain removed transactions from nonce {nonce} on. {jobs} of their jobs are not \
-             settled again, because {why}: find them with `ciro-coordinator blockchain transactions`, and pay their \
-             workers yourself"
+             settled again, because they are no longer in memory: find them with `ciro-coordinator blockchain \
+             transactions`, and pay their workers yourself"
         );
         self.alarms.note(AlarmKind::EventsLost, Some(text));
     }

@@ -4,7 +4,7 @@ use ciro_domain::{JobId, State};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-/// Seeds from this one on have feature level 4, two trusted workers, cheats and checked jobs.
+/// Seeds from this one on are raised to the newest feature level, and have two trusted workers, cheats and checked jobs.
 pub(super) const FIRST_SEED: u64 = 1_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -31,7 +31,7 @@ impl World {
         world.watch();
         world.begin_nodes();
         world.begin_crew();
-        let levels = (2..=NEWEST).map(|to| Command::RaiseLevel { to }).collect();
+        let levels = world.nodes[0].state.raises_to(NEWEST);
         world.commit_until(levels, |state| state.level() == NEWEST);
         world.run_until("all have registered", |world| world.state().workers().count() == world.crew.len());
         world

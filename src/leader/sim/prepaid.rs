@@ -1,7 +1,6 @@
 //! A client whose jobs are paid from a balance that often runs out, in the seeds with strangers.
 
 use ciro_domain::access::{AccessCommand, ClientId, Right, TokenId};
-use ciro_domain::basics::feature_level::{BILLS, Rule};
 use ciro_domain::money::books::{BalanceChange, BooksCommand};
 use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, Digest, Price, State};
@@ -22,7 +21,7 @@ pub(super) fn credit(amount: u128, number: u64) -> Vec<Command> {
 /// Sets the balance of [`PAYER`] to a little more than a node knows, whose state may be old. Sometimes it is set to
 /// less than jobs may have reserved.
 fn correction(state: &State, number: u64) -> Command {
-    let is_cut = state.follows(Rule::SetTakesBack) && (number / 1_000).is_multiple_of(4);
+    let is_cut = (number / 1_000).is_multiple_of(4);
     let amount = if is_cut { Price(20) } else { state.unspent(ClientId::of(PAYER)).plus(Price(75)) };
     let change =
         BalanceChange { client: PAYER.into(), amount, key: Digest::of(&number.to_le_bytes()), note: "".into() };
@@ -45,9 +44,9 @@ impl World {
     fn add_credit(&mut self) {
         let node = self.rng.random_range(0..NODES);
         let state = &self.nodes[node].state;
-        if state.follows(Rule::Books) && (self.now / 2_000).is_multiple_of(3) {
+        if (self.now / 2_000).is_multiple_of(3) {
             self.submit(node, None, vec![correction(state, self.now)], |_, _| {});
-        } else if state.level() >= BILLS {
+        } else {
             self.submit(node, None, credit(150, self.now / 2_000), |_, _| {});
         }
         self.after(1_000, "credit", Self::add_credit);

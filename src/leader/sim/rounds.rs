@@ -55,9 +55,9 @@ pub(super) struct Reported {
 
 impl Rounds {
     pub fn new(trusted: impl Iterator<Item = WorkerId>) -> Self {
-        let (state, market, heartbeats) = (State::default(), Market::new(1), Heartbeats::default());
+        let (state, market, heartbeats) = (fixtures::empty(), Market::new(1), Heartbeats::default());
         let mut rounds = Self { state, market, heartbeats, now: 0, base: clock::instant() };
-        let levels = (2..=NEWEST).map(|to| Command::RaiseLevel { to });
+        let levels = rounds.state.raises_to(NEWEST).into_iter();
         rounds.commit(levels.chain(trusted.map(|id| Command::Access(AccessCommand::TrustWorker(id)))).collect());
         rounds
     }

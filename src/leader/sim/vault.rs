@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use ciro_chain::testing::endpoint;
 use ciro_domain::access::{ClientId, Right, TokenId};
-use ciro_domain::basics::feature_level::BILLS;
 use ciro_domain::basics::felt::Felt;
 use ciro_domain::money::vault::{Contents, VaultCommand};
 use ciro_domain::testing::fixtures;
@@ -74,9 +73,7 @@ impl World {
         let (mut vault, state) = (self.contract.vault(), &self.nodes[node].state);
         // The simulated blocks only count seconds, so their times fall behind the clock.
         vault.time = vault.time.max(state.now().0 / 1_000);
-        let commands = if state.level() < BILLS {
-            vec![]
-        } else if state.vault().id().is_none() {
+        let commands = if state.vault().id().is_none() {
             let token = fixtures::create_token(TokenId([9; 8]), Right::Submit);
             vec![Command::Access(token), Command::Vault(VaultCommand::Use(Some(vault.vault)))]
         } else {

@@ -157,7 +157,7 @@ impl World {
                 version: "1.0.0".to_owned(),
             };
             let mut commands = self.introduction(worker);
-            commands.extend((2..=command.level()).map(|to| Command::RaiseLevel { to }).chain([command]));
+            commands.push(command);
             self.submit(node, None, commands, move |world, outcome| {
                 let done = matches!(outcome, Outcome::Done(ref replies) if replies.last().is_some_and(Result::is_ok));
                 let hand = &mut world.crew[worker];
@@ -259,7 +259,7 @@ impl World {
         };
         let room = hand.running_attempts.free_slots_for_leader() + u32::from(hand.slots.has_offered);
         let in_books = WorkerCapacity { room, ..offer };
-        if !self.reaches(worker) || !bidder::is_due(message, hand.id, &in_books) {
+        if !self.reaches(worker) || !bidder::is_due(message, &in_books) {
             return None;
         }
         let mut bids = bidder::answer(message, &offer);

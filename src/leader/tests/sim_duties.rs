@@ -155,7 +155,7 @@ impl Market {
 
 /// Whether a worker gets a message. Only a message for one worker alone is kept from the others.
 pub(crate) fn is_for(audience: &Audience, worker: WorkerId) -> bool {
-    !matches!(audience, Audience::Chosen { workers, .. } if !workers.contains(&worker))
+    !matches!(audience, Audience::Chosen(workers) if !workers.contains(&worker))
 }
 
 /// Asserts that a job which chooses its workers is announced to no other.
@@ -163,9 +163,7 @@ fn audit_privacy(state: &State, messages: &[(Audience, proto::Announcement)]) {
     for (audience, message) in messages {
         let jobs = message.jobs.iter().filter_map(|open| state.job(ciro_base::wire::job_id(&open.id)?));
         for job in jobs.filter(|job| job.spec.workers().is_some()) {
-            let Audience::Chosen { workers, is_private: true } = audience else {
-                panic!("job {} is announced to {audience:?}", job.id)
-            };
+            let Audience::Chosen(workers) = audience else { panic!("job {} is announced to {audience:?}", job.id) };
             for to in workers {
                 assert_eq!(job.spec.objection_to(state.worker(*to).unwrap()), None, "{to} hears of job {}", job.id);
             }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use ciro_base::{clock, wire};
+use ciro_base::clock;
 use ciro_domain::PeerId;
 use libp2p::gossipsub::{MessageAcceptance, PublishError, TopicHash};
 use tokio::sync::mpsc;
@@ -72,22 +72,21 @@ impl EventLoop {
 
     /// Publishes a message; retries later if nobody has subscribed yet.
     pub(super) fn publish(&mut self, mut message: Outgoing, tries: u32) {
-        if let Audience::Chosen { workers, is_private } = &message.audience
-            && !self.choose(workers, *is_private, &message)
-        {
-            return;
-        }
         let name = self.topics.part(message.topic, &message.audience).hash();
         let counters = self.shared.topic(message.topic);
         let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut() else { return };
+        if let Audience::Chosen(workers) = &message.audience {
+            gossip.choose(workers.iter().copied().map(to_libp2p));
+        }
         match gossip.publish(name, message.body.to_vec()) {
             Ok(_) => {
                 count(&counters.messages_out, 1);
                 count(&counters.bytes_out, message.body.len());
             }
             Err(PublishError::Duplicate) => {}
-            Err(PublishError::NoPeersSubscribedToTopic) if let Some(wider) = wider(&message.audience) => {
-                message.audience = wider;
+            // Others forward the message to that coordinator.
+            Err(PublishError::NoPeersSubscribedToTopic) if matches!(message.audience, Audience::One(_)) => {
+                message.audience = Audience::Everyone;
                 self.publish(message, tries);
             }
             // Only this error is retried: after others gossipsub treats a second try as a duplicate.
@@ -106,17 +105,6 @@ impl EventLoop {
                 debug!(topic = message.topic.name(), %error, "message not published");
             }
         }
-    }
-
-    /// Addresses a message to `workers`, and publishes a copy for each of an older build. False if no other is left.
-    fn choose(&mut self, workers: &[PeerId], is_private: bool, message: &Outgoing) -> bool {
-        let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut() else { return false };
-        let older = gossip.choose(workers.iter().copied().map(to_libp2p));
-        for worker in older.iter().filter_map(from_libp2p) {
-            let audience = if is_private { Audience::Private(worker) } else { Audience::Worker(worker) };
-            self.publish(Outgoing { topic: message.topic, audience, body: message.body.clone() }, 0);
-        }
-        older.len() < workers.len()
     }
 
     pub(super) fn on_judged(&mut self, judged: ValidationResult) {
@@ -184,15 +172,5 @@ impl EventLoop {
             }
             Err(_) => false,
         }
-    }
-}
-
-/// The audience for a message whose single recipient has not subscribed to its own topic here.
-fn wider(audience: &Audience) -> Option<Audience> {
-    match *audience {
-        // Others forward the message.
-        Audience::One(_) => Some(Audience::Everyone),
-        Audience::Worker(worker) => Some(Audience::Group(wire::group(worker))),
-        Audience::Everyone | Audience::Group(_) | Audience::Private(_) | Audience::Chosen { .. } => None,
     }
 }

@@ -1,6 +1,5 @@
 //! Gossip between complete nodes.
 
-use ciro_base::wire;
 use libp2p::futures::StreamExt as _;
 use libp2p::gossipsub::{self, IdentTopic, MessageAuthenticity, ValidationMode};
 use libp2p::identity::Keypair;
@@ -285,9 +284,8 @@ async fn messages_reach_only_their_audience() {
     let mut a = node(1, Options { members: [1, 2].map(id).into(), ..coordinator() }).await;
     let mut b =
         node(2, Options { members: [1, 2].map(id).into(), persistent: addresses(&[&a]), ..coordinator() }).await;
-    let other = (21..).find(|n| wire::group(id(*n)) != wire::group(id(20))).unwrap();
     let mut w = node(20, worker(&[&a, &b])).await;
-    let mut v = node(other, worker(&[&a, &b])).await;
+    let mut v = node(21, worker(&[&a, &b])).await;
     for peer in [&w, &v] {
         eventually("the worker is connected to both coordinators", || {
             count(peer, Topic::Announcements, |stats| stats.mesh_peers) == 2
@@ -296,12 +294,12 @@ async fn messages_reach_only_their_audience() {
     }
     eventually("all peers are subscribed", || count(&a, Topic::Announcements, |stats| stats.mesh_peers) == 3).await;
 
-    let few = Audience::Group(wire::group(w.id()));
+    let few = Audience::Chosen(vec![w.id()]);
     a.handle.publish_to(Topic::Announcements, few, Bytes::from_static(b"few")).unwrap();
     say(&a, Topic::Announcements, b"all");
     assert_eq!(hear(&mut w, Topic::Announcements).await.body, "few");
     assert_eq!(hear(&mut w, Topic::Announcements).await.body, "all");
-    assert_eq!(hear(&mut v, Topic::Announcements).await.body, "all", "the worker got a message for another group");
+    assert_eq!(hear(&mut v, Topic::Announcements).await.body, "all", "the worker got a message for another one");
 
     w.handle.publish_to(Topic::Bids, Audience::One(b.id()), Bytes::from_static(b"for b")).unwrap();
     w.handle.publish_to(Topic::Bids, Audience::One(id(99)), Bytes::from_static(b"for one far away")).unwrap();
@@ -315,7 +313,7 @@ async fn messages_reach_only_their_audience() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_subscribes_to_the_topic_of_another_worker_hears_nothing_there() {
+async fn a_peer_that_subscribes_to_the_topic_of_chosen_workers_hears_nothing_there() {
     use libp2p::futures::StreamExt as _;
     use libp2p::gossipsub::{Behaviour, Config, Event, MessageAuthenticity};
     use libp2p::swarm::SwarmEvent;
@@ -331,10 +329,7 @@ async fn a_peer_that_subscribes_to_the_topic_of_another_worker_hears_nothing_the
         .unwrap()
         .build();
     let topics = crate::gossip::Topics::new("test");
-    // Worker 21 is not connected, and its message must not fall back to its group.
-    for audience in [Audience::Private(w.id()), Audience::Group(wire::group(id(21))), Audience::Everyone] {
-        spy.behaviour_mut().subscribe(&topics.part(Topic::Announcements, &audience)).unwrap();
-    }
+    spy.behaviour_mut().subscribe(topics.of(Topic::Announcements)).unwrap();
     spy.behaviour_mut().subscribe(&topics.chosen()).unwrap();
     spy.dial(addresses(&[&a])[0].parse::<libp2p::Multiaddr>().unwrap()).unwrap();
     let first_heard = async {
@@ -346,13 +341,10 @@ async fn a_peer_that_subscribes_to_the_topic_of_another_worker_hears_nothing_the
     };
     let announce = async {
         eventually("both are subscribed", || count(&a, Topic::Announcements, |stats| stats.mesh_peers) == 2).await;
+        // Worker 21 is not connected, and its message must not go to everybody.
         for to in [w.id(), id(21)] {
             a.handle
-                .publish_to(
-                    Topic::Announcements,
-                    Audience::Chosen { workers: vec![to], is_private: true },
-                    Bytes::from_static(b"private"),
-                )
+                .publish_to(Topic::Announcements, Audience::Chosen(vec![to]), Bytes::from_static(b"private"))
                 .unwrap();
         }
         assert_eq!(hear(&mut w, Topic::Announcements).await.body, "private");
@@ -367,7 +359,7 @@ async fn one_message_reaches_the_chosen_workers_and_none_that_was_chosen_before(
     let mut workers = [node(20, worker(&[&a])).await, node(21, worker(&[&a])).await, node(22, worker(&[&a])).await];
     eventually("all are subscribed", || count(&a, Topic::Announcements, |stats| stats.mesh_peers) == 3).await;
     for (body, chosen) in [("first", [0, 1]), ("second", [1, 2]), ("third", [0, 2])] {
-        let audience = Audience::Chosen { workers: chosen.map(|n| workers[n].id()).into(), is_private: true };
+        let audience = Audience::Chosen(chosen.map(|n| workers[n].id()).into());
         a.handle.publish_to(Topic::Announcements, audience, body.into()).unwrap();
         for n in chosen {
             assert_eq!(hear(&mut workers[n], Topic::Announcements).await.body, body);

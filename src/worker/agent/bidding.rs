@@ -74,7 +74,7 @@ impl Agent {
             let has_offered = self.last_offer.may_be_known(clock::instant());
             let room = self.parts.running_attempts.free_slots_for_leader() + u32::from(has_offered);
             let as_known = WorkerCapacity { room, terms: &self.settings.terms, ..*capacity };
-            let is_due = bidder::is_due(announcement, self.parts.mesh.id(), &as_known);
+            let is_due = bidder::is_due(announcement, &as_known);
             let prices: Vec<_> = announcement.jobs.iter().map(|job| self.price_of(job, capacity)).collect();
             let mut bids = is_due.then(|| bidder::answer(announcement, capacity));
             bids.iter_mut().for_each(|bids| bids.bids.retain(|bid| !self.lacked_room_for(&bid.job)));

@@ -72,6 +72,13 @@ fn item(result: Result<(), &'static str>) -> ItemReply {
 }
 
 fn answer_to(agent: &mut Agent, assignment: Assignment) -> ItemReply {
+    // A cluster below the floor would refuse the checkpoints, and the work would be lost.
+    if assignment.save_every_secs > 0 && !assignment.takes_small_parts {
+        tracing::warn!(
+            "a job with checkpoints is refused: the operator must upgrade the cluster, and raise its feature level"
+        );
+        return wire::refused("cluster_too_old");
+    }
     let kept = &agent.parts.attempt_runner.executor.kept;
     let has_quick_process = wire::digest(&assignment.process_digest).is_some_and(|it| kept.has_quick_process(it));
     ItemReply { has_quick_process, ..item(take(agent, assignment)) }
@@ -179,8 +186,6 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         save_grace: Duration::from_secs(assignment.save_grace_secs.into()),
         may_repeat: assignment.may_repeat,
-        takes_parts: assignment.takes_parts,
-        takes_small_parts: assignment.takes_small_parts,
         is_run: assignment.is_run,
         checkpoint_notes: assignment.notes,
         directories: Some(assignment.directories)

@@ -22,7 +22,7 @@ use ciro_domain::jobs::resources::nominal_mb;
 use ciro_domain::market::waiting_slots::BACKLOG_MS;
 use ciro_domain::money::metering::TOKENS_FIRST;
 use ciro_domain::workers::worker::Capabilities;
-use ciro_domain::{Price, WorkerId, files};
+use ciro_domain::{Price, files};
 use prost::Message;
 
 use super::pricing::Rates;
@@ -108,12 +108,10 @@ pub struct WorkerCapacity<'a> {
     pub turn: u64,
 }
 
-/// Whether the leader waits for an answer of `worker`: it is asked, has free slots in the leader's view, and runs an
+/// Whether the leader waits for an answer of this worker: it has free slots in the leader's view, and runs an
 /// announced job type.
-pub fn is_due(announcement: &Announcement, worker: WorkerId, capacity: &WorkerCapacity<'_>) -> bool {
-    capacity.room > 0
-        && wire::is_asked(worker, announcement.term, announcement.seq, announcement.asked_permille)
-        && announcement.jobs.iter().any(|job| capacity.terms.contains_key(&job.r#type))
+pub fn is_due(announcement: &Announcement, capacity: &WorkerCapacity<'_>) -> bool {
+    capacity.room > 0 && announcement.jobs.iter().any(|job| capacity.terms.contains_key(&job.r#type))
 }
 
 /// The answer to `announcement`. If there are more jobs than bids, half of the bids go to the jobs announced first and
@@ -216,7 +214,7 @@ pub(crate) fn appraise(job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<P
     Ok(price)
 }
 
-/// The cluster has the same rule, but not below feature level 6.
+/// The cluster has the same rule, but an owner need not rely on that.
 pub(crate) fn takes_client(own: &Capabilities, kind: &String, payment: &Payment) -> bool {
     payment.known_client || !own.client_code_types().contains(kind)
 }

@@ -88,9 +88,7 @@ impl Skip {
             Self::NotSettled => ("not_settled", "are not paid on chain (price.only_settled, price.accept_credit)"),
             Self::NoPayoutAddress => ("no_payout_address", "are paid on chain, and need worker.payout_address"),
             Self::Metered => ("metered", "are metered, and need prices by the hour"),
-            Self::NoTokenPrices => {
-                ("no_token_prices", "cannot pay for tokens before their cluster has feature level 5")
-            }
+            Self::NoTokenPrices => ("no_token_prices", "have no limits of tokens, or ask for a model without a price"),
             Self::Checked => {
                 ("checked", "are checked, and wait for a check or a trusted worker, or limits.refuse_checked is set")
             }

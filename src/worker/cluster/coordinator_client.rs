@@ -59,7 +59,7 @@ impl CoordinatorClient {
         Ok(self.request(&WorkerRequest { body: Some(body), ..Default::default() }, items).await?.items)
     }
 
-    /// Asks about this worker. Coordinators of version 0.2.0 and earlier answer with `None`.
+    /// Asks about this worker.
     pub async fn inquire(&self, full: bool) -> Result<Option<Standing>, NoAnswer> {
         self.ask_standing(Inquiry { full, ..Inquiry::default() }).await
     }

@@ -27,10 +27,8 @@ use crate::Settings;
 /// Time without a coordinator after which the worker registers again.
 const ALONE_MAX: Duration = Duration::from_secs(3);
 
-/// The pause between two repeated registrations doubles from the first value to the second. It begins short, because a
-/// new cluster gets its feature level only when its last founder has started.
-const REFRESH_FIRST: Duration = Duration::from_secs(2);
-const REFRESH_MAX: Duration = Duration::from_secs(60);
+/// The pause between two repeated registrations.
+const REFRESH_PAUSE: Duration = Duration::from_secs(60);
 
 const WATCH_PERIOD: Duration = Duration::from_secs(1);
 
@@ -111,10 +109,8 @@ impl Registrar {
     /// Repeats the registration, so that a cluster whose feature level was raised stores what it left out before. An
     /// unchanged one needs no log entry. Completes when it is refused.
     async fn refresh(&self) {
-        let mut pause = REFRESH_FIRST;
         loop {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(REFRESH_MAX);
+            tokio::time::sleep(REFRESH_PAUSE).await;
             match self.coordinator_client.ask(self.request(Bytes::new()), 1).await {
                 Ok(items) if items.iter().all(|item| item.accepted) => {}
                 Ok(_) => return,

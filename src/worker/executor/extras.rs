@@ -69,10 +69,6 @@ pub struct Extras {
     pub checkpoints_to: Option<super::Destination>,
     /// The time that the job asks for between SIGTERM and SIGKILL.
     pub save_grace: std::time::Duration,
-    /// Whether the cluster takes checkpoints in parts, and records failed saves.
-    pub takes_parts: bool,
-    /// Whether it also takes parts of a checkpoint that could be one file.
-    pub takes_small_parts: bool,
     /// See [`project_run`].
     pub is_run: bool,
     /// Set if the job may be entered by SSH.

@@ -321,7 +321,7 @@ impl<'a> Saver<'a> {
                 }
                 .is_too_large()
         };
-        if self.work.extras.takes_parts && self.place.write(is_needed).await.unwrap_or(false) {
+        if self.place.write(is_needed).await.unwrap_or(false) {
             self.work.extras.checkpoints_to.iter().for_each(|to| to.has_final.store(true, Ordering::Relaxed));
             self.until_copied().await;
             self.save_after_end(BTreeSet::new(), Occasion::Final).await;

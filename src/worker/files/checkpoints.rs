@@ -98,7 +98,7 @@ impl Store {
         Ok(read.map_err(io::Error::other)??.into())
     }
 
-    async fn offer(&self, archive: Arc<Packed>, file_max: Option<u64>) -> Result<Arc<Offer>, String> {
+    async fn offer(&self, archive: Arc<Packed>, file_max: u64) -> Result<Arc<Offer>, String> {
         let offer = Tasks::new().spawn_blocking(move || Offer::of(archive, file_max)).await;
         Ok(self.publish(offer.map_err(|error| error.to_string())??))
     }
@@ -114,10 +114,8 @@ impl Store {
 }
 
 impl Offer {
-    /// Without `file_max`, the archive is not cut.
-    fn of(archive: Arc<Packed>, file_max: Option<u64>) -> Result<Self, String> {
-        let whole = || std::iter::once(0..archive.size()).collect();
-        let places = file_max.map_or_else(whole, |file_max| archive.cut(file_max));
+    fn of(archive: Arc<Packed>, file_max: u64) -> Result<Self, String> {
+        let places = archive.cut(file_max);
         if places.len() > PARTS_MAX {
             let size = archive.size();
             return Err(format!("{size} bytes need more than {PARTS_MAX} parts; ask for a higher files.max_file_mb"));
@@ -306,9 +304,7 @@ impl Checkpoints {
         } else if archive.is_empty() || (progress.stamp == Some(stamp) && !is_final) {
             return Ok(None);
         }
-        let file_max = work.extras.file_max_bytes;
-        let is_cut = work.extras.takes_small_parts || (work.extras.takes_parts && archive.size() > file_max);
-        let offer = self.store.offer(Arc::clone(archive), is_cut.then_some(file_max)).await?;
+        let offer = self.store.offer(Arc::clone(archive), work.extras.file_max_bytes).await?;
         if progress.file != Some(offer.file) || is_final {
             progress.number += 1;
             let save = SaveCheckpoint {
@@ -342,12 +338,10 @@ impl Checkpoints {
 
     async fn report_failure(&self, work: &Attempt, number: u32, why: &str, backlog: &Backlog) {
         tell_failure(work, number, why);
-        if work.extras.takes_parts {
-            let notice = SaveCheckpoint { failure: text(work, why), ..request(work, number) };
-            let gives_way = || backlog.is_pressing(work, Occasion::Usual);
-            // The log has the cause in any case.
-            let _ = self.ask(&notice, NOTICE_FAILURES_MAX, Some(&work.extras.outage_time), gives_way).await;
-        }
+        let notice = SaveCheckpoint { failure: text(work, why), ..request(work, number) };
+        let gives_way = || backlog.is_pressing(work, Occasion::Usual);
+        // The log has the cause in any case.
+        let _ = self.ask(&notice, NOTICE_FAILURES_MAX, Some(&work.extras.outage_time), gives_way).await;
     }
 
     /// Stays with one coordinator while that copies. The coordinator limits the time without progress. An outage

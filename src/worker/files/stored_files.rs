@@ -82,7 +82,7 @@ impl StoredFiles {
     /// Downloads the checkpoint that the attempt starts from. One that is split goes into `large`, and not into the cache.
     pub async fn bring_checkpoint(&self, work: &Attempt, large: &BlobStore) -> Result<(), Failure> {
         let Some(file) = work.extras.checkpoint else { return Ok(()) };
-        let is_split = work.extras.takes_parts && file.size > work.extras.file_max_bytes;
+        let is_split = file.size > work.extras.file_max_bytes;
         let pin = match is_split {
             true => self.through_coordinators(file, large, &Choice::new(rand::random())).await?,
             false => self.file(file).await?,

@@ -194,7 +194,7 @@ pub struct Market {
     pub is_unit: bool,
     /// By job type, the median of what recent completed jobs owed.
     pub going_prices: BTreeMap<String, Price>,
-    /// The median run time of those jobs. Nodes of version 0.3.0 name none, and their going price is a bid.
+    /// The median run time of those jobs.
     #[serde(skip)]
     pub run_ms: BTreeMap<String, u64>,
     /// The medians of other workers; 0 where none has a price.

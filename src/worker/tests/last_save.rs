@@ -32,7 +32,8 @@ async fn a_finished_run_delivers_its_files_and_then_its_result_also_after_a_powe
     leader.await_connection(worker.id).await;
     let script = "cd \"$1\"; echo trained >model; touch .ciro-save";
     let plain = assignment(SCRIPT, RUN, script, 60_000);
-    let run = Assignment { save_every_secs: 600, is_run: true, takes_parts: true, file_max_bytes: 100_000, ..plain };
+    let run =
+        Assignment { save_every_secs: 600, is_run: true, takes_small_parts: true, file_max_bytes: 100_000, ..plain };
     assert!(leader.assign_as(worker.id, run).await[0].accepted);
     let reports = story.directory.path().join("outbox/reports.log");
     until(|| reports.metadata().unwrap().len() > 0, "the result is not on the disk").await;

@@ -49,7 +49,13 @@ impl Lab {
         std::fs::create_dir(&directory).unwrap();
         let script = format!("DIR={}; cd \"$1/..\"\n{TRAINING}", directory.display());
         let resources = Some(cpus(1));
-        let work = Assignment { save_every_secs, resources, ..assignment(SCRIPT, key, &script, 60_000) };
+        let work = Assignment {
+            save_every_secs,
+            takes_small_parts: true,
+            file_max_bytes: 1 << 20,
+            resources,
+            ..assignment(SCRIPT, key, &script, 60_000)
+        };
         assert!(self.leader.assign_as(self.worker.id, work).await[0].accepted);
         self.assert_runs(key).await;
     }
@@ -186,6 +192,14 @@ async fn attempts_are_handed_back_only_when_all_are_saved() {
         assert_eq!(log.matches("preempted to make room for another job").count(), 1, "{log}");
     }
     assert_eq!(answer(lab.send(waiting(2), &both, true).await), "7", "a late order finds the attempts gone");
+    lab.worker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_whose_cluster_would_refuse_its_checkpoints_does_not_start() {
+    let lab = Lab::start(|_| {}).await;
+    let work = Assignment { save_every_secs: 60, ..assignment(SCRIPT, FIRST, "true", 60_000) };
+    assert_eq!(lab.leader.assign_as(lab.worker.id, work).await, [wire::refused("cluster_too_old")]);
     lab.worker.stop().await;
 }
 

@@ -29,7 +29,7 @@ fn rules(now: u64, known: &dyn Fn(JobId) -> bool) -> Rules<'_> {
         now: Timestamp(now),
         clock_skew_ms: 0,
         min_payment: None,
-        level: ciro_domain::basics::feature_level::FIRST,
+        level: ciro_domain::basics::feature_level::NEWEST,
         may_pay: &|_| Ok(()),
         known,
     }
@@ -164,7 +164,7 @@ fn a_job_that_the_contract_would_refuse_is_a_dead_letter_unless_it_is_a_repeat()
             now: Timestamp(9),
             clock_skew_ms: 0,
             min_payment,
-            level: ciro_domain::basics::feature_level::FIRST,
+            level: ciro_domain::basics::feature_level::NEWEST,
             may_pay: &|_| Ok(()),
             known,
         })

@@ -7,6 +7,7 @@ use ciro_domain::apply::Position;
 use ciro_domain::command::LogEntry as Logged;
 use ciro_domain::journal::Sink;
 use ciro_domain::journal::sink_backlog::{Backlog, Limit};
+use ciro_domain::testing::fixtures;
 use ciro_domain::{JobId, State};
 use proptest::prelude::{any, prop, prop_assert, prop_assert_eq, proptest};
 
@@ -57,7 +58,7 @@ fn batch_at(buffers: &mut PartitionBuffers, batch_limits: BatchLimits, at: Insta
             now: NOW,
             clock_skew_ms: 0,
             min_payment: None,
-            level: ciro_domain::basics::feature_level::FIRST,
+            level: ciro_domain::basics::feature_level::NEWEST,
             may_pay: &|_| Ok(()),
             known: &|_: JobId| false,
         },
@@ -107,7 +108,7 @@ fn on_reply(buffers: &mut PartitionBuffers, sent: &Sent, reply: &Reply) -> Commi
 
 #[test]
 fn a_batch_is_one_command_for_each_partition() {
-    let (mut buffers, mut state) = (buffers(3), State::default());
+    let (mut buffers, mut state) = (buffers(3), fixtures::empty());
     buffers.push(entries(0, 0..3));
     buffers.push(entries(1, 0..2));
     let batch = batch(&mut buffers, MANY);
@@ -165,7 +166,7 @@ fn a_full_backlog_is_retried_with_exponential_backoff() {
 
 #[test]
 fn offsets_without_a_record_are_committed_after_the_records_before_them() {
-    let (mut buffers, mut state) = (buffers(1), State::default());
+    let (mut buffers, mut state) = (buffers(1), fixtures::empty());
     let reach = |buffers: &mut PartitionBuffers, next| buffers.note_positions(&BTreeMap::from([(partition(0), next)]));
     buffers.push(entries(0, 0..3));
     reach(&mut buffers, 4);
@@ -238,7 +239,7 @@ fn a_client_with_a_full_share_is_named_and_blocks_only_its_partition() {
 
 #[test]
 fn a_job_that_the_log_refuses_becomes_a_dead_letter_and_the_rest_continues() {
-    let (mut buffers, mut state) = (buffers(1), State::default());
+    let (mut buffers, mut state) = (buffers(1), fixtures::empty());
     let mut conflict = entry(0, 1, br#"{"type":"b","payload":""}"#);
     conflict.record.key = Some(b"0/0".to_vec());
     let conflict = ParsedRecord::of(conflict.record, 1_000.into(), NOW);
@@ -271,7 +272,7 @@ fn a_partition_whose_end_offset_differs_from_the_next_offset_is_found() {
 
 #[test]
 fn a_seek_empties_the_buffer_and_reads_from_there() {
-    let (mut buffers, mut state) = (buffers(1), State::default());
+    let (mut buffers, mut state) = (buffers(1), fixtures::empty());
     buffers.push(entries(0, 0..3));
     round(&mut buffers, &mut state, MANY, after(0));
     buffers.push(entries(0, 3..5));
@@ -311,7 +312,7 @@ fn a_stuck_partition_waits_for_an_operator_and_blocks_no_other() {
 
 #[test]
 fn a_stuck_partition_stays_stuck_for_the_next_leader_until_a_seek() {
-    let (mut buffers, mut state) = (buffers(1), State::default());
+    let (mut buffers, mut state) = (buffers(1), fixtures::empty());
     buffers.push(entries(0, 0..2));
     buffers.mark_stuck(&partition(0), "gone".to_owned());
     assert_eq!(round(&mut buffers, &mut state, MANY, after(0)), [CommitOutcome::Accepted]);
@@ -363,7 +364,7 @@ fn an_unreadable_partition_is_left_out_for_a_while_and_none_of_its_records_skipp
 
 #[test]
 fn a_partition_that_the_log_does_not_accept_is_reported_once() {
-    let (mut buffers, mut state) = (buffers(1), State::default());
+    let (mut buffers, mut state) = (buffers(1), fixtures::empty());
     buffers.mark_stuck(&partition(0), "too many".to_owned());
     assert_eq!(round(&mut buffers, &mut state, MANY, after(0)), [CommitOutcome::Accepted]);
     assert!(batch(&mut buffers, MANY).is_empty() && known(&state).is_none());
@@ -412,7 +413,7 @@ proptest! {
     ) {
         const ALL: u64 = 60;
         let value = |offset: u64| if poison.contains(&offset) { &b"?"[..] } else { GOOD };
-        let (mut state, mut buffers) = (State::default(), buffers(1));
+        let (mut state, mut buffers) = (fixtures::empty(), buffers(1));
         let mut read = 0;
         let calm = (0..ALL).map(|_| (true, 8, 5, 1));
         for (reads, records, most, fate) in steps.into_iter().chain(calm) {

@@ -2,14 +2,12 @@
 //! records that this one has read.
 
 use ciro_domain::Command;
-use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::journal::kafka::Partition;
 
 use super::{Sent, Session};
 
 impl Session<'_> {
-    /// The command that notes the epochs of what is being committed. `None` if none is known, or if the cluster's
-    /// feature level has no epochs.
+    /// The command that notes the epochs of what is being committed. `None` if the log has them all.
     pub(super) fn note_epochs(&self, sent: &[Sent]) -> Option<Command> {
         let epoch = |sent: &Sent| {
             // The epoch of a later record is valid too: the records before it were there in its time.
@@ -21,7 +19,7 @@ impl Session<'_> {
             let is_noted = |(partition, next, epoch): &(Partition, u64, i32)| {
                 state.kafka().epoch(partition) == Some((*next, *epoch))
             };
-            state.level() < ACCESS || epochs.iter().all(is_noted)
+            epochs.iter().all(is_noted)
         });
         (!is_known).then_some(Command::NoteEpochs(epochs))
     }

@@ -1,8 +1,6 @@
-//! Since the feature level of access: what jobs from Kafka may spend, and epochs that outlive a leader.
+//! What jobs from Kafka may spend, and epochs that outlive a leader.
 
-use ciro_consensus::testing::cluster::steady;
 use ciro_domain::access::{AccessCommand, Accounts, Caller, Identity, KafkaRights, Right, TokenId};
-use ciro_domain::basics::feature_level::ACCESS;
 use ciro_domain::money::chain::Confirmation;
 use ciro_domain::testing::fixtures;
 use ciro_submission::SubmissionLimits;
@@ -11,14 +9,6 @@ use ciro_submission::settlement::Defaults;
 use super::*;
 
 impl Stage {
-    async fn with_access() -> Self {
-        let mut options = steady();
-        options.newest_level = ACCESS;
-        let stage = Self::over(Cluster::with(1, options).await, 100_000).await;
-        assert_eq!(stage.client.reach_level(ACCESS, LIMIT).await.unwrap(), ACCESS);
-        stage
-    }
-
     async fn change_access(&self, act: AccessCommand) {
         let identity = Identity::Local { node: self.client.summary().node, user: 0 };
         let caller = Caller { identity, address: None };
@@ -33,7 +23,7 @@ impl Stage {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn while_tokens_are_required_jobs_spend_only_what_kafka_may() {
-    let stage = Stage::with_access().await;
+    let stage = Stage::new(100_000).await;
     stage.change_access(AccessCommand::SetKafka(KafkaRights { spend: false, accounts: Accounts::None })).await;
     let defaults = Defaults {
         policy: None,
@@ -65,7 +55,7 @@ async fn while_tokens_are_required_jobs_spend_only_what_kafka_may() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_leader_notices_replaced_records() {
-    let stage = Stage::with_access().await;
+    let stage = Stage::new(100_000).await;
     stage.produce(jobs(0..24)).await;
     let term = stage.lead(stage.term);
     stage.wait_until_taken(24).await;

@@ -48,7 +48,7 @@ pub struct World {
 impl World {
     /// The state after the first leader raised the epoch.
     pub fn new() -> Self {
-        let mut world = Self { state: State::default(), nonce: 0 };
+        let mut world = Self { state: fixtures::empty(), nonce: 0 };
         world.act(ChainCommand::RaiseEpoch { target: target(), least: 1 });
         world
     }

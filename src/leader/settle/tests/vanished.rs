@@ -95,7 +95,6 @@ fn workers_are_paid_although_the_chain_lost_transactions_that_were_no_longer_tra
     let mut world = World::new();
     world.act(ChainCommand::RaiseEpoch { target, least: 1 });
     world.act(ChainCommand::EventsRead { from: 0, to: Chain::block(0), jobs: vec![], payments: vec![] });
-    world.apply(Command::RaiseLevel { to: ACCESS });
     let (mut world, mut chain) = (settled(world), Chain::default());
     lead(&mut world, &mut chain, 120);
 

@@ -56,7 +56,8 @@ impl World {
     pub(super) fn introduction(&self, worker: usize) -> Vec<Command> {
         let is_trusted = worker < TRUSTED || self.defect == Some(Defect::StrangersUnchecked);
         let trust = is_trusted.then_some(Command::Access(AccessCommand::TrustWorker(self.crew[worker].id)));
-        (2..=NEWEST).map(|to| Command::RaiseLevel { to }).chain(trust).filter(|_| self.has_strangers()).collect()
+        let raises = self.nodes[0].state.raises_to(NEWEST);
+        raises.into_iter().chain(trust).filter(|_| self.has_strangers()).collect()
     }
 
     pub(super) fn act(&mut self, worker: usize, job: JobId) -> Act {

@@ -96,17 +96,14 @@ fn a_bid_names_the_announcement_the_attempt_and_the_price() {
 }
 
 #[test]
-fn the_leader_does_not_wait_for_workers_that_are_not_asked_or_cannot_win() {
+fn the_leader_does_not_wait_for_workers_that_cannot_win() {
     let shop = shop();
-    let worker = ciro_domain::PeerId([5; 32]);
     let known = shop.terms.keys().next().unwrap().clone();
     let mut announcement = announce(vec![OpenJob { r#type: known, ..OpenJob::default() }]);
-    assert!(is_due(&announcement, worker, &shop.capacity(1)));
-    assert!(!is_due(&announcement, worker, &shop.capacity(0)), "no free slot");
-    announcement.asked_permille = 1;
-    assert!((0..100).any(|seq| !is_due(&Announcement { seq, ..announcement.clone() }, worker, &shop.capacity(1))));
+    assert!(is_due(&announcement, &shop.capacity(1)));
+    assert!(!is_due(&announcement, &shop.capacity(0)), "no free slot");
     announcement = announce(vec![OpenJob { r#type: "strange".to_owned(), ..OpenJob::default() }]);
-    assert!(!is_due(&announcement, worker, &shop.capacity(1)), "another job type");
+    assert!(!is_due(&announcement, &shop.capacity(1)), "another job type");
 }
 
 #[test]

@@ -59,6 +59,9 @@ pub(super) async fn answer(mesh: &Handle, worker: PeerId, body: Bytes, state: &M
     let Some(FileRequest { body: Some(file_request::Body::Save(save)) }) = wire::decode(body) else {
         panic!("the request is no save");
     };
+    if !save.failure.is_empty() {
+        return wire::encode(&FileReply::default());
+    }
     let (key, file) = (wire::parse_attempt(save.attempt.as_ref()).unwrap(), save.file.unwrap());
     let range = FetchRange { sha256: file.sha256, offset: 0, length: file.size.try_into().unwrap(), log: None };
     let archive = fetch(mesh, worker, &range).await;

@@ -33,7 +33,7 @@ impl Story {
         });
         let (location, version) = Default::default();
         let register = Command::RegisterWorker { worker: WORKER, capabilities, location, version };
-        let commands = vec![Command::RaiseLevel { to: 2 }, Command::RaiseLevel { to: 3 }, register];
+        let commands = vec![register];
         Self {
             state: fixtures::state(WORKER, 1, [], commands),
             planner: RoundPlanner::default(),

@@ -33,7 +33,6 @@ impl Crowd {
         let (state, planner) = Default::default();
         let attendance = Attendance::of((1..=workers).map(id).collect());
         let mut crowd = Self { state, planner, attendance, now: clock::instant(), submitted: 0 };
-        (2..=4).for_each(|to| crowd.apply(Command::RaiseLevel { to }));
         for n in 1..=workers {
             let kind = if n % 2 == 1 { fixtures::spec().kind } else { "other".to_owned() };
             let cpu_cores = if n == 1 { 64 } else { 1 };
