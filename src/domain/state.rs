@@ -224,7 +224,7 @@ impl State {
         self.level < feature_level::FLOOR
     }
 
-    pub fn follows(&self, rule: crate::basics::feature_level::Rule) -> bool {
+    pub(crate) fn follows(&self, rule: crate::basics::feature_level::Rule) -> bool {
         self.level >= rule.level()
     }
 
@@ -333,13 +333,6 @@ impl State {
         let runs = held.filter_map(|id| Some((*id, self.job(*id)?.run_of(worker)?.attempt)));
         let declined = runs.map(|(job, attempt)| Command::Decline { job, attempt, worker });
         declined.chain([Command::UnregisterWorker { worker }]).collect()
-    }
-
-    /// The command for a run that its worker returns because it is not ready. Below [`feature_level::EXTENSIONS`] it
-    /// costs the worker as much as any declined job.
-    pub fn not_ready_command(&self, job: JobId, attempt: u32, worker: WorkerId) -> Command {
-        let command = Command::NotReady { job, attempt, worker };
-        if command.level() <= self.level { command } else { Command::Decline { job, attempt, worker } }
     }
 
     /// Jobs that a worker holds; `None` if it holds none.

@@ -18,39 +18,39 @@
 //! until the state is at the new level. Members compare their hashes, and one that differs from the majority stops.
 
 /// The level of an empty state.
-pub const FIRST: u32 = 1;
+pub(crate) const FIRST: u32 = 1;
 
 /// Adds [`crate::access`]: tokens, the callers of clients' commands, the audit and the admission of workers. It also
 /// adds the leader epochs of Kafka partitions, and stages that are settled again after a deep reorganization.
-pub const ACCESS: u32 = 2;
+pub(crate) const ACCESS: u32 = 2;
 
 /// Adds [extensions](crate::jobs::extension) of jobs and workers, [stored files](crate::files), reserved
 /// [resources](crate::jobs::resources), timeouts of more than a day, jobs that a worker returns while it is not ready,
 /// [shares](crate::market::fair_queueing) by the token's client, jobs that [wait for others](crate::jobs::dependencies), and
 /// [waiting slots](crate::market::waiting_slots).
-pub const EXTENSIONS: u32 = 3;
+pub(crate) const EXTENSIONS: u32 = 3;
 
 /// Adds stricter rules for [stored files](crate::files): shares that count the new file, outputs that waiting children
 /// hold, and the list of outputs that only their workers have. A parent in the archive is known by what the submitting
 /// node found there. It also adds [trusted workers](crate::trust), [checked batches](crate::trust::lots), more runs after a
 /// split vote, and a floor for [reputations](crate::workers::reputation).
-pub const MARKET: u32 = 4;
+pub(crate) const MARKET: u32 = 4;
 
 /// Adds the [`Rule`]s, and [balances](crate::money::ledger).
-pub const BILLS: u32 = 5;
+pub(crate) const BILLS: u32 = 5;
 
 /// Adds [`Rule::OwnersPrice`], [`Rule::UnfundedGiveWay`], the [books](crate::money::books), the renewal of tokens,
 /// [invitations](crate::access::Invitation) for people, requirements of [CUDA](crate::jobs::cuda),
 /// [replaced](crate::jobs::replaced) jobs, and [kept processes](crate::jobs::keep_warm).
-pub const LEVEL_6: u32 = 6;
+pub(crate) const LEVEL_6: u32 = 6;
 
 /// Adds clients that are [bound](crate::money::ledger::Binding) to their balances, [corrections](crate::money::books::repairs) of earnings,
 /// the lists of [batches](crate::jobs::batches), maps of [calls](crate::jobs::calls), and the rules from [`Rule::SetTakesBack`] on.
-pub const LEVEL_7: u32 = 7;
+pub(crate) const LEVEL_7: u32 = 7;
 
 /// Adds the jobs of [`ciro run`](crate::jobs::project_run), jobs that are not resumable, [SSH](crate::jobs::ssh) into jobs,
 /// the limits of [shares](crate::market::shares), preemptible jobs, and the rules from [`Rule::AnyVariable`] on.
-pub const RUNS: u32 = 8;
+pub(crate) const RUNS: u32 = 8;
 
 /// Adds [`Rule::HashedCodes`]. It is not released, so its formats and rules may still change.
 pub const LEVEL_9: u32 = 9;
@@ -66,17 +66,13 @@ pub const NEWEST: u32 = LEVEL_9;
 
 /// The rules that hold from some level on. Code asks [`State::follows`](crate::State::follows) for them by name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rule {
+pub(crate) enum Rule {
     /// The [hourly part](crate::money::hourly) of a bid is charged for the time used.
     HourlyParts,
     /// Another worker repeats a metered job that has failed early, and the first run is free.
     RepeatEarlyFailures,
     /// A run without a report is paid only for its [known time](crate::money::known_time).
     KnownTime,
-    /// The leader leaves out bids by their expected bills, and by the [going price](crate::market::price_limit).
-    CompareBills,
-    /// The leader gives a client's jobs to other workers than one that keeps failing them.
-    AvoidFailingWorkers,
     /// Requests to [models](crate::jobs::models) have their [tokens](crate::money::model_tokens) counted, and rate a worker only if another
     /// one answers.
     WholeAnswers,
@@ -130,10 +126,10 @@ pub enum Rule {
 }
 
 impl Rule {
-    pub fn level(self) -> u32 {
+    pub(crate) fn level(self) -> u32 {
         match self {
             Self::HourlyParts | Self::RepeatEarlyFailures | Self::KnownTime => BILLS,
-            Self::CompareBills | Self::AvoidFailingWorkers | Self::WholeAnswers => BILLS,
+            Self::WholeAnswers => BILLS,
             Self::EarlyChecks | Self::TrustedInputs | Self::CheckpointHistory => BILLS,
             Self::OwnersPrice | Self::UnfundedGiveWay | Self::Books | Self::EndedTokensMakeRoom => LEVEL_6,
             Self::CollectBeforeNotice | Self::AgeOfBlock | Self::SmallChargesWait | Self::KnownClients => LEVEL_6,
