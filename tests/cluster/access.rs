@@ -132,7 +132,6 @@ async fn an_upgraded_cluster_needs_no_token_until_that_is_required() {
     let jobs = Counted::start(&cluster, 3);
     let early = cluster.client.submit(0, &cluster.client.mark(0.1)).await;
     let path = format!("/jobs/{}", early.id);
-    cluster.cli(0, &["cluster", "feature-level", "--raise"]);
     let (ops, ci) = (cluster.create_token(0, "ops", "admin"), cluster.create_token(1, "ci", "submit"));
     let (old, new) = (cluster.client.with_token(""), cluster.client.with_token(&ci));
     for node in 0..3 {
@@ -162,7 +161,6 @@ async fn an_upgraded_cluster_needs_no_token_until_that_is_required() {
 #[ignore = "scripts/test.sh --all: beside an_upgraded_cluster_needs_no_token_until_that_is_required"]
 async fn tokens_stay_required_after_all_nodes_were_killed() {
     let mut cluster = Cluster::start(3, 1).await;
-    cluster.cli(0, &["cluster", "feature-level", "--raise"]);
     cluster.log_in().await;
     cluster.cli(0, &["access", "require"]);
     until_strangers_get(&cluster, 401).await;
@@ -187,7 +185,6 @@ async fn tokens_stay_required_after_all_nodes_were_killed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_trial_of_required_tokens_ends_by_itself() {
     let mut cluster = Cluster::start(3, 0).await;
-    cluster.cli(0, &["cluster", "feature-level", "--raise"]);
     cluster.log_in().await;
     cluster.cli(0, &["access", "require", "--try", "5s"]);
     until_strangers_get(&cluster, 401).await;

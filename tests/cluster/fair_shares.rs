@@ -213,14 +213,3 @@ async fn only_an_administrator_changes_limits_and_each_part_by_itself() {
     assert_eq!(alice.get("/shares").await["own"]["limit"], json!({"gpus": null, "cpus": 8}));
     assert!(!bob.get("/shares").await.to_string().contains("alice"));
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn below_feature_level_8_the_cluster_is_shown_but_nothing_is_limited() {
-    let cluster = Cluster::start_with(1, 0, &[WITH_TOKENS, ("CIRO_TEST_NEWEST_LEVEL", "7")]).await;
-    assert!(cluster.cli(0, &["share", "list"]).contains("There is no default limit."));
-    let preemptible = "job submit --type train --payload 1 --save-every 1m --preemptible";
-    for line in ["share set --default --gpus 1", "share unset --default", "share public", preemptible] {
-        let refused = cluster.cli_fails(0, &Vec::from_iter(line.split(' ')));
-        assert!(refused.contains("feature level 8") && refused.contains("not_available"), "{line}: {refused}");
-    }
-}

@@ -18,4 +18,5 @@ pub mod postgres;
 pub mod process;
 pub mod programs;
 pub mod receiver;
+pub mod samples;
 pub mod waiting;

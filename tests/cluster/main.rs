@@ -79,6 +79,7 @@ mod secrets;
 mod shares;
 mod slow_disks;
 mod ssh;
+mod stored_data;
 mod strangers;
 mod traces;
 mod upgrade;

@@ -2,13 +2,14 @@
 
 mod bound;
 mod elections;
+mod floor;
 mod people;
 mod under_way;
 
 use std::path::{Path, PathBuf};
 
 use ciro_domain::Digest;
-use ciro_domain::basics::feature_level;
+use ciro_domain::basics::feature_level::{FLOOR, NEWEST};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -21,44 +22,40 @@ use crate::harness::load::Counted;
 use crate::harness::programs::{clean, coordinator, run};
 use crate::{secs, until};
 
-/// The newest feature level that the build supports: 1 stands for the previous build, 2 for the next one.
-const NEWEST: &str = "CIRO_TEST_NEWEST_LEVEL";
+/// The newest feature level that the build supports. With the floor, it stands for the previous release.
+const NEWEST_LEVEL: &str = "CIRO_TEST_NEWEST_LEVEL";
 
 const RAISE: [&str; 3] = ["cluster", "feature-level", "--raise"];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_can_be_downgraded_until_its_feature_level_is_raised() {
-    let mut cluster = Cluster::start_with(3, 2, &[(NEWEST, "1")]).await;
+    let mut cluster = Cluster::start_with(3, 2, &[(NEWEST_LEVEL, "8")]).await;
     let jobs = Counted::start(&cluster, 3);
 
     // Two nodes are upgraded. The level can not be raised while the third one is old. One node is downgraded.
-    rebuild(&mut cluster, &[0, 1], "2").await;
+    rebuild(&mut cluster, &[0, 1], NEWEST).await;
     let refused = cluster.cli_fails(0, &RAISE);
-    let behind = format!("{} supports levels up to 1", cluster.nodes[2].id);
-    assert!(refused.contains("not every member supports feature level 2") && refused.contains(&behind), "{refused}");
-    rebuild(&mut cluster, &[1], "1").await;
-    assert_eq!(level(&cluster, 1).await, 1);
+    let behind = format!("{} supports levels up to {FLOOR}", cluster.nodes[2].id);
+    assert!(refused.contains("not every member supports feature level 9") && refused.contains(&behind), "{refused}");
+    rebuild(&mut cluster, &[1], FLOOR).await;
+    assert_eq!(level(&cluster, 1).await, FLOOR);
 
     // All nodes are upgraded, and the level is raised.
-    rebuild(&mut cluster, &[1, 2], "2").await;
-    assert_eq!(raise(&cluster, 2), json!({"feature_level": 2, "raised": true}));
-    for node in 0..3 {
-        until(secs(20), "the level is raised everywhere", async || (level(&cluster, node).await == 2).then_some(()))
-            .await;
-    }
-    assert_eq!(raise(&cluster, 1), json!({"feature_level": 2, "raised": false}));
+    rebuild(&mut cluster, &[1, 2], NEWEST).await;
+    raise_to(&cluster, NEWEST).await;
+    assert_eq!(raise(&cluster, 1), json!({"feature_level": NEWEST, "raised": false}));
 
     // A downgrade is impossible now. The node refuses to start and says what to do.
     let old = cluster.follower().await;
     cluster.kill(old);
-    cluster.set(NEWEST, "1");
+    cluster.set(NEWEST_LEVEL, &FLOOR.to_string());
     cluster.launch(old);
     let process = cluster.nodes[old].process.take().expect("the node was started");
     let log = process.log();
     let status = process.wait(secs(30)).await;
     let said = std::fs::read_to_string(log).unwrap();
     assert!(!status.success() && said.contains("start the newer build"), "{status}");
-    cluster.set(NEWEST, "2");
+    cluster.set(NEWEST_LEVEL, &NEWEST.to_string());
     cluster.restart(old).await;
 
     let accepted = jobs.stop().await;
@@ -67,72 +64,28 @@ async fn a_cluster_can_be_downgraded_until_its_feature_level_is_raised() {
     cluster.finish().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_release_with_level_1_is_replaced_under_load_and_nothing_is_lost() {
-    replace_release("CIRO_TEST_LEVEL1_BUILD", 1).await;
+/// The directory with the programs of the last release.
+pub fn last_release() -> PathBuf {
+    std::env::var_os("CIRO_TEST_RELEASE_BUILD").expect("a directory with its programs").into()
 }
 
+/// The documented upgrade. Nodes and workers keep their directories, command lines and configuration files. The level is
+/// raised while all workers are old.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_release_with_level_2_is_replaced_under_load_and_nothing_is_lost() {
-    replace_release("CIRO_TEST_LEVEL2_BUILD", 2).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_release_with_level_3_is_replaced_under_load_and_nothing_is_lost() {
-    replace_release("CIRO_TEST_LEVEL3_BUILD", 3).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_release_with_level_4_is_replaced_under_load_and_nothing_is_lost() {
-    replace_release("CIRO_TEST_LEVEL4_BUILD", 4).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_release_with_level_5_is_replaced_under_load_and_nothing_is_lost() {
-    replace_release("CIRO_TEST_LEVEL5_BUILD", 5).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_release_with_level_6_is_replaced_under_load_and_nothing_is_lost() {
-    replace_release("CIRO_TEST_LEVEL6_BUILD", 6).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn the_release_with_level_7_is_replaced_under_load_and_nothing_is_lost() {
-    replace_release("CIRO_TEST_LEVEL7_BUILD", 7).await;
-}
-
-/// The documented upgrade, from the release whose directory is in `variable`. Nodes and workers keep their directories,
-/// command lines and configuration files. The level is raised while all workers are old.
-async fn replace_release(variable: &str, first_level: u32) {
-    let older = PathBuf::from(std::env::var_os(variable).expect("a directory with its programs"));
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of the last release"]
+async fn the_last_release_is_replaced_under_load_and_nothing_is_lost() {
+    let older = last_release();
     let mut cluster = Cluster::start_older(&older, 3, 2, vec![]).await;
-    if first_level > 1 {
-        raise_to(&cluster, first_level).await;
-    }
     let jobs = Counted::start(&cluster, 2);
     let long = Mark { timeout_secs: 1_200, ..cluster.client.mark(1_000.0) };
     let long = cluster.client.submit(0, &long).await;
     cluster.client.in_state(0, &long.id, "running", secs(20)).await;
-    // The Python package came with level 3.
-    let python = (first_level >= 3).then(|| {
-        let variable = format!("CIRO_TEST_LEVEL{first_level}_PYTHON");
-        std::env::var_os(variable).expect("a Python with the old package").into()
-    });
-    let under_way = if first_level >= 4 { Some(UnderWay::start(&mut cluster, first_level).await) } else { None };
-    let bound = if first_level >= 7 { Some(BoundClient::start(&mut cluster).await) } else { None };
+    let python: PathBuf = std::env::var_os("CIRO_TEST_RELEASE_PYTHON").expect("a Python with the old package").into();
     let program = older.join("ciro-coordinator");
-    let mut script = OldScript { program, python, submitted: vec![], people: None, bound };
-    if let Some(python) = script.python.clone().filter(|_| first_level >= 6) {
-        script.people = Some(People::start(&mut cluster, script.program.clone(), python).await);
-    }
+    let under_way = UnderWay::start(&mut cluster).await;
+    let bound = BoundClient::start(&mut cluster).await;
+    let people = People::start(&mut cluster, program.clone(), python.clone()).await;
+    let mut script = OldScript { program, python, submitted: vec![], people, bound };
     script.run(&cluster).await;
 
     cluster.take_this_build();
@@ -141,22 +94,17 @@ async fn replace_release(variable: &str, first_level: u32) {
         let leader = cluster.leader().await;
         let follower = old.iter().position(|node| *node != leader);
         let next = old.remove(follower.unwrap_or(0));
-        rebuild(&mut cluster, &[next], &feature_level::NEWEST.to_string()).await;
+        rebuild(&mut cluster, &[next], NEWEST).await;
         script.run(&cluster).await;
     }
-    for level in first_level + 1..=feature_level::NEWEST {
-        raise_to(&cluster, level).await;
-        script.run(&cluster).await;
-    }
-    // Today's command line gives the job a name, which the first submission lacks.
+    raise_to(&cluster, NEWEST).await;
+    script.run(&cluster).await;
     assert_eq!(submit_file(&coordinator(), &cluster, 0), script.submitted[0]);
     let job = cluster.client.in_state(0, &long.id, "running", secs(20)).await;
     assert_eq!((&job["attempt"], cluster.executions(&long.name)), (&json!(1), 1), "{job}");
 
     script.finish(&mut cluster).await;
-    if let Some(under_way) = under_way {
-        under_way.finish(&mut cluster).await;
-    }
+    under_way.finish(&mut cluster).await;
 
     // Workers need no token.
     cluster.log_in().await;
@@ -176,13 +124,13 @@ async fn replace_release(variable: &str, first_level: u32) {
     cluster.finish().await;
 }
 
-/// A user's script on the command line and the Python package of an older release.
+/// A user's script on the command line and the Python package of the last release.
 struct OldScript {
     program: PathBuf,
-    python: Option<PathBuf>,
+    python: PathBuf,
     submitted: Vec<String>,
-    people: Option<People>,
-    bound: Option<BoundClient>,
+    people: People,
+    bound: BoundClient,
 }
 
 impl OldScript {
@@ -194,29 +142,19 @@ impl OldScript {
         let number = self.submitted.len();
         let id = submit_file(&self.program, cluster, number);
         let job = |args: &[&str]| job_command(&self.program, cluster, number, args);
-        job(&["wait", "--timeout", "120", &id]);
+        job(&["wait", "--wait-timeout", "120", &id]);
         assert!(job(&["result", &id]).starts_with(&hex::encode(Digest::of(b"input").0)));
         job(&["list"]);
-        if let Some(python) = &self.python {
-            let version = run(clean(self.program.clone()).arg("-V"));
-            run(clean(python.clone()).args(["-c", include_str!("upgrade.py"), &cluster.api(number % 3), &version]));
-        }
-        if let Some(people) = &mut self.people {
-            people.repeat(cluster).await;
-        }
-        if let Some(bound) = &mut self.bound {
-            bound.pay(cluster).await;
-        }
+        let version = run(clean(self.program.clone()).arg("-V"));
+        run(clean(self.python.clone()).args(["-c", include_str!("upgrade.py"), &cluster.api(number % 3), &version]));
+        self.people.repeat(cluster).await;
+        self.bound.pay(cluster).await;
         self.submitted.push(id);
     }
 
     async fn finish(self, cluster: &mut Cluster) {
-        if let Some(people) = self.people {
-            people.finish(cluster).await;
-        }
-        if let Some(bound) = self.bound {
-            bound.finish(cluster).await;
-        }
+        self.people.finish(cluster).await;
+        self.bound.finish(cluster).await;
     }
 }
 
@@ -248,14 +186,14 @@ async fn stop_worker(cluster: &mut Cluster, worker: usize) {
 pub async fn raise_to(cluster: &Cluster, wanted: u32) {
     assert_eq!(raise(cluster, 0)["feature_level"], wanted);
     for node in 0..3 {
-        let is_raised = async || (level(cluster, node).await == u64::from(wanted)).then_some(());
+        let is_raised = async || (level(cluster, node).await == wanted).then_some(());
         until(secs(20), "the level is raised everywhere", is_raised).await;
     }
 }
 
 /// Stops these nodes cleanly, one after the other, and restarts them as another build.
-pub async fn rebuild(cluster: &mut Cluster, nodes: &[usize], newest: &str) {
-    cluster.set(NEWEST, newest);
+pub async fn rebuild(cluster: &mut Cluster, nodes: &[usize], newest: u32) {
+    cluster.set(NEWEST_LEVEL, &newest.to_string());
     for node in nodes {
         let mut process = cluster.nodes[*node].process.take().expect("the node runs");
         process.signal(Signal::SIGTERM);
@@ -268,7 +206,7 @@ fn raise(cluster: &Cluster, node: usize) -> Value {
     serde_json::from_str(&cluster.cli(node, &[&["--json"][..], &RAISE].concat())).unwrap()
 }
 
-async fn level(cluster: &Cluster, node: usize) -> u64 {
+pub async fn level(cluster: &Cluster, node: usize) -> u32 {
     let answer = cluster.client.get(node, "/cluster").await.expect("the node answers");
-    answer.body["feature_level"].as_u64().unwrap()
+    answer.body["feature_level"].as_u64().unwrap().try_into().unwrap()
 }

@@ -328,14 +328,12 @@ async fn a_wrong_or_foreign_header_harms_nobody_while_tokens_are_optional() {
         "Bearer".to_owned(),
         format!("Bearer {unknown}"),
     ];
-    for level in ["1", "3"] {
-        let node = Node::start_with(&[("CIRO_TEST_NEWEST_LEVEL", level)]).await;
-        for header in &headers {
-            let ask = |method: &str, path: &str| node.ask(method, path).header("authorization", header);
-            assert_eq!(ask("GET", "/jobs").send().await.status, 200, "{header}");
-            assert_eq!(ask("POST", "/jobs").json(&job()).send().await.status, 201, "{header}");
-            assert_eq!(ask("GET", "/tokens").send().await.status, 401, "{header}: tokens are for administrators only");
-        }
+    let node = Node::start().await;
+    for header in &headers {
+        let ask = |method: &str, path: &str| node.ask(method, path).header("authorization", header);
+        assert_eq!(ask("GET", "/jobs").send().await.status, 200, "{header}");
+        assert_eq!(ask("POST", "/jobs").json(&job()).send().await.status, 201, "{header}");
+        assert_eq!(ask("GET", "/tokens").send().await.status, 401, "{header}: tokens are for administrators only");
     }
 }
 

@@ -52,7 +52,7 @@ async fn the_command_line_shows_a_job_its_worker_and_the_network() {
         |args: &[&str]| -> Value { serde_json::from_str(&table(&[&["--json"][..], args].concat())).unwrap() };
 
     let id = table(&["job", "submit", "--type", "sha256", "--payload", "hello"]).trim().to_owned();
-    let ended = json_output(&["job", "wait", &id, "--timeout", "30"]);
+    let ended = json_output(&["job", "wait", &id, "--wait-timeout", "30"]);
     assert_eq!((&ended["id"], &ended["state"]), (&json!(id), &json!("completed")), "{ended}");
     assert_eq!(json_output(&["job", "get", &id])["worker_id"], ended["worker_id"]);
     assert_eq!(json_output(&["job", "explain", &id])["reason"], "completed");
@@ -84,7 +84,7 @@ async fn exit_codes_distinguish_errors() {
     let node = Node::start().await;
     let code = |args: &[&str]| ciro(&[&["--node", &node.api, "--patience", "1"][..], args].concat()).status.code();
     let id = said(&["--node", &node.api, "job", "submit", "--type", "nobody", "--payload", ""]);
-    assert_eq!(code(&["job", "wait", id.trim(), "--timeout", "1"]), Some(6), "no worker runs it");
+    assert_eq!(code(&["job", "wait", id.trim(), "--wait-timeout", "1"]), Some(6), "no worker runs it");
     assert_eq!(code(&["job", "get", "01890a5d-ac96-774b-bcce-b302099a8057"]), Some(4), "there is no such job");
     assert_eq!(code(&["health"]), Some(0));
     let api = node.api.clone();
@@ -112,7 +112,7 @@ async fn commands_about_several_jobs_report_those_that_succeeded() {
     assert_eq!(cancelled.status.code(), Some(4), "{cancelled:?}");
     assert!(text(&cancelled.stdout).contains(&jobs[0]) && text(&cancelled.stdout).contains(&jobs[1]), "{cancelled:?}");
 
-    let waited = run(&["job", "wait", &jobs[0], &jobs[2], "--timeout", "1"]);
+    let waited = run(&["job", "wait", &jobs[0], &jobs[2], "--wait-timeout", "1"]);
     assert_eq!(waited.status.code(), Some(6), "{waited:?}");
     let shown = text(&waited.stdout);
     assert!(shown.contains(&jobs[0]) && !shown.contains(&jobs[2]), "only one job has ended: {waited:?}");

@@ -43,6 +43,7 @@ mod harness {
     pub mod ports;
     pub mod process;
     pub mod programs;
+    pub mod samples;
     pub mod waiting;
 }
 

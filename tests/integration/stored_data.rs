@@ -3,19 +3,20 @@
 //! `stored_data/VERSION.tar.gz` has both data directories, the backup, and in `answers.json` what that node answered.
 //! Its store has a snapshot with a log behind it, an archive and files. `UPDATE_GOLDENFILES=1 cargo t --test
 //! integration stored_data` writes the current version's sample if it is missing. A released one is never rewritten.
+//! The samples of 0.1.0 are clusters of three, which `tests/cluster/stored_data.rs` opens.
 
 use std::fs;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use ciro_domain::Digest;
+use ciro_domain::basics::feature_level::{FLOOR, NEWEST};
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use crate::harness::programs::run;
+use crate::harness::samples::{self, assert_contains, write_key};
 use crate::node::Node;
 use crate::results::Worker;
 
@@ -33,20 +34,9 @@ const COPY: &str = "[jobs.copy]\ncommand = ['sh', '-c', 'echo copying >&2; cat']
 const JOIN: &str = "[jobs.join]\ncommand = ['sh', '-c', 'cat - $0/first; echo $WORD', '{files}']\n\
                     client_env = { WORD = '' }\n";
 
-fn sample(version: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/integration/stored_data/{version}.tar.gz"))
-}
-
 /// Too large to be a payload.
 fn large() -> String {
     "a line\n".repeat(50_000)
-}
-
-/// Keys are not part of a sample, so they are made of constants.
-fn write_key(path: &Path, byte: u8) {
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path).unwrap();
-    file.write_all(hex::encode([byte; 32]).as_bytes()).unwrap();
 }
 
 fn directory_with_keys() -> TempDir {
@@ -59,8 +49,7 @@ fn directory_with_keys() -> TempDir {
 /// The files of a release, and what its node answered, by path.
 fn unpack(version: &str) -> (TempDir, Value) {
     let dir = directory_with_keys();
-    // With --touch, the worker's logs are not too old to be kept.
-    run(Command::new("tar").args(["--touch", "--no-same-owner", "-xzf"]).arg(sample(version)).current_dir(&dir));
+    samples::unpack(version, dir.path());
     let answers = serde_json::from_slice(&fs::read(dir.path().join("answers.json")).unwrap()).unwrap();
     (dir, answers)
 }
@@ -171,29 +160,27 @@ async fn write_sample(path: &Path) {
     run(tar.args(["data", "worker", "backup", "answers.json"]));
 }
 
-/// Later versions may add fields, and nothing else.
-fn assert_contains(now: &Value, then: &Value, place: &str) {
-    match then {
-        Value::Object(fields) => {
-            fields.iter().for_each(|(name, value)| assert_contains(&now[name], value, &format!("{place}.{name}")));
+/// The node is at the floor or above it, and answers as the release did at each level from there on.
+async fn assert_answers_at_every_level(node: &Node, answers: &Value) {
+    let first = u32::try_from(node.get("/cluster").await.body["feature_level"].as_u64().unwrap()).unwrap();
+    assert!(first >= FLOOR, "the node is ready at level {first}");
+    for level in first..=NEWEST {
+        if level > first {
+            assert_eq!(node.ask("POST", "/cluster/feature-level").send().await.body["feature_level"], level);
         }
-        Value::Array(items) => {
-            assert_eq!(now.as_array().map(Vec::len), Some(items.len()), "{place}");
-            items.iter().enumerate().for_each(|(at, item)| assert_contains(&now[at], item, &format!("{place}[{at}]")));
+        for (path, then) in answers.as_object().unwrap() {
+            assert_contains(&node.get(path).await.body, then, path);
         }
-        _ => assert_eq!(now, then, "{place}"),
     }
 }
 
 /// The node answers as the release did, knows its idempotency keys and tokens, and has a waiting job run on its files.
 async fn assert_goes_on(node: &Node, answers: &Value) -> Worker {
-    for (path, then) in answers.as_object().unwrap() {
-        assert_contains(&node.get(path).await.body, then, path);
-    }
+    assert_answers_at_every_level(node, answers).await;
     assert!(answers.get(format!("/jobs/{}", submit_parent(node))).is_some(), "a repeated submission is another job");
     assert!(cli(node, "--local=data token list").contains("shop"));
     let joiner = worker(node, JOIN);
-    cli(node, "job wait --timeout 120 --tag child");
+    cli(node, "job wait --wait-timeout 120 --tag child");
     cli(node, "job result --tag child --output-dir outputs");
     let output = fs::read(node.dir().join("outputs/large")).unwrap();
     assert_eq!(Digest::of(&output), Digest::of(format!("{0}{0}end\n", large()).as_bytes()));
@@ -202,7 +189,7 @@ async fn assert_goes_on(node: &Node, answers: &Value) -> Worker {
 
 #[tokio::test]
 async fn the_data_directories_of_every_release_open_whole() {
-    let current = sample(env!("CARGO_PKG_VERSION"));
+    let current = samples::path(env!("CARGO_PKG_VERSION"));
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !current.exists() {
         write_sample(&current).await;
     }

@@ -92,11 +92,11 @@ async fn the_mesh_and_the_cluster_are_shown() {
     assert_eq!(cluster.body["learners"], json!([]));
     assert!(cluster.body["storage"]["free_bytes"].as_u64() > Some(0));
 
-    assert_eq!(member["newest_level"], 8);
+    assert_eq!(member["newest_level"], 9);
     let named = node.post("/jobs", &json!({"type": "a", "payload": "", "name": "a.txt"})).await;
     assert_eq!((named.status, &named.body["name"]), (201, &json!("a.txt")), "a new cluster has the newest level");
     let raised = node.ask("POST", "/cluster/feature-level").send().await;
-    assert_eq!((raised.status, &raised.body), (200, &json!({"feature_level": 8, "raised": false})), "{}", raised.text);
+    assert_eq!((raised.status, &raised.body), (200, &json!({"feature_level": 9, "raised": false})), "{}", raised.text);
 
     let stranger = ciro_domain::PeerId([7; 32]).to_string();
     let refused = node.post("/cluster/transfer-leadership", &json!({"to": stranger})).await;

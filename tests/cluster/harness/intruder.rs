@@ -20,6 +20,8 @@ const ANSWER: Duration = secs(5);
 
 pub struct Intruder {
     pub mesh: Handle,
+    /// The version that it registers with.
+    pub version: &'static str,
     identity: Identity,
 }
 
@@ -43,7 +45,7 @@ impl Intruder {
         let (mesh, inbox) = mesh::start(identity.clone(), options, tasks).await.unwrap();
         let freeloader = Freeloader { identity: identity.clone(), mesh: mesh.clone(), inbox, held: vec![], beats: 0 };
         tasks.spawn_until_stopped("intruder", freeloader.run());
-        Self { mesh, identity }
+        Self { mesh, version: "evil", identity }
     }
 
     pub async fn connected(&self, node: PeerId) {
@@ -78,7 +80,7 @@ impl Intruder {
         let register = proto::Register {
             capabilities: Some(capabilities),
             location,
-            version: "evil".to_owned(),
+            version: self.version.to_owned(),
             ..Default::default()
         };
         self.say(node, Body::Register(register)).await

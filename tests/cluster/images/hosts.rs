@@ -96,7 +96,7 @@ async fn slow_200_jobs_on_latest_ask_for_its_manifest_at_most_twice() {
     let (cluster, proxy, image) = behind_proxy(&podman, "tag_check_secs = 1800").await;
     let job = json!({"type": "container", "payload": "", "image": image, "args": ["true"], "resources": {"cpus": 0.4}, "tags": ["t"]});
     cluster.client.post(0, "/jobs/batch", "batch", &vec![job; 200].into()).await.unwrap();
-    cluster.cli(0, &["job", "wait", "--tag", "t", "--timeout", "1800"]);
+    cluster.cli(0, &["job", "wait", "--tag", "t", "--wait-timeout", "1800"]);
     assert!((1..=2).contains(&proxy.count("/manifests/")));
 }
 

@@ -1,4 +1,4 @@
-//! A client that version 0.6.0 has bound to its balance pays for each job from it, before, during and after an upgrade.
+//! A client that the last release has bound to its balance pays for each job from it, before, during and after an upgrade.
 
 use serde_json::json;
 

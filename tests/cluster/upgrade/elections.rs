@@ -1,9 +1,9 @@
-//! Nodes of 0.6.0 and of this build elect each other, and hand leadership to each other.
+//! Nodes of the last release and of this build elect each other, and hand leadership to each other.
 //!
-//! Their versions of Raft's library differ. Two nodes run at each change of the leader, one of each build, so no change
+//! Their versions of Raft's library may differ. Two nodes run at each change of the leader, one of each build, so no change
 //! succeeds unless they understand each other. Clients write all the time, and read under the leader's lease.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -19,9 +19,9 @@ const OLD: usize = 1;
 const THIRD: usize = 2;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build"]
-async fn leadership_moves_both_ways_between_the_release_with_level_7_and_this_build() {
-    let older = PathBuf::from(std::env::var_os("CIRO_TEST_LEVEL7_BUILD").expect("a directory with its programs"));
+#[ignore = "scripts/test.sh --all upgrade: needs the programs of the last release"]
+async fn leadership_moves_both_ways_between_the_last_release_and_this_build() {
+    let older = super::last_release();
     let settings = vec![("CIRO__API__LEASE_READS".to_owned(), "true".to_owned())];
     let mut cluster = Cluster::start_older(&older, 3, 0, settings).await;
     cluster.take_this_build();

@@ -1,4 +1,4 @@
-//! People keep these things of version 0.5.0 through an upgrade: a login, an unused invitation, an updated batch,
+//! People keep these things of the last release through an upgrade: a login, an unused invitation, an updated batch,
 //! a keyed map, and a kept process. No finished work runs again.
 
 use std::fs;
@@ -48,7 +48,7 @@ impl Home {
     /// Updates the batch, and compares its outputs with the inputs.
     fn update(&self, program: &Path) {
         self.cli(program, "job submit --type noted --priority 10 --tag texts inputs --update");
-        self.cli(program, "job wait --timeout 120 --tag texts");
+        self.cli(program, "job wait --wait-timeout 120 --tag texts");
         let outputs = tempfile::tempdir().unwrap();
         self.cli(program, &format!("job result --tag texts --output-dir {}", outputs.path().display()));
         for name in ["a", "b", "c"] {

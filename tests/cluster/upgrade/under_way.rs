@@ -1,4 +1,4 @@
-//! Work that begins on version 0.3.0 or later, and ends at the newest level: held results, metered jobs, and a job with checkpoints.
+//! Work that begins on the last release, and ends at the newest level: held results, metered jobs, and a job with checkpoints.
 
 use std::fs;
 use std::path::PathBuf;
@@ -62,7 +62,7 @@ async fn until_held(cluster: &Cluster, count: usize) {
 }
 
 impl UnderWay {
-    pub async fn start(cluster: &mut Cluster, level: u32) -> Self {
+    pub async fn start(cluster: &mut Cluster) -> Self {
         let gates = PathBuf::from(cluster.file("gates", b"")).with_extension("d");
         fs::create_dir(&gates).unwrap();
         let number = cluster.workers.len();
@@ -78,8 +78,8 @@ impl UnderWay {
         }
         cluster.submit_batch("saving", 1, json!({"type": "saving", "save_every_secs": 1})).await;
         until_all(cluster, "saving", |job| job["saved"].is_object()).await;
-        // From level 5 on, the stranger's first job is a trial, and the others wait for its check.
-        let held = if level >= 5 { 1 } else { CHECKED };
+        // The stranger's first job is a trial, and the others wait for its check.
+        let held = 1;
         until_held(cluster, held).await;
         Self { gates, owner: number, stranger, judge, held }
     }

@@ -1,4 +1,4 @@
-//! A cluster of a release is upgraded while it has reservations, owes money, and has a deposit under notice.
+//! A cluster of the last release is upgraded while it has reservations, owes money, and has a deposit under notice.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ use super::site::{DEPOSIT, NOTICE_SECS, Site, number, parse};
 use crate::chain::devnet::{Devnet, Kind, hex};
 use crate::chain::fixture::{PRICE, payout};
 use crate::harness::cluster::Cluster;
-use crate::upgrade::{raise_to, rebuild};
+use crate::upgrade::{last_release, raise_to, rebuild};
 use crate::{secs, until};
 
 /// The client that stays runs so many jobs at each of five stages.
@@ -39,29 +39,13 @@ async fn start_long_jobs(cluster: &mut Cluster, token: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build, and starknet-devnet"]
-async fn chain_the_money_of_the_release_with_level_5_is_exact_after_its_upgrade() {
-    upgrade_with_money("CIRO_TEST_LEVEL5_BUILD", 5).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build, and starknet-devnet"]
-async fn chain_the_money_of_the_release_with_level_6_is_exact_after_its_upgrade() {
-    upgrade_with_money("CIRO_TEST_LEVEL6_BUILD", 6).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "scripts/test.sh --all upgrade: needs the programs of an older build, and starknet-devnet"]
-async fn chain_the_money_of_the_release_with_level_7_is_exact_after_its_upgrade() {
-    upgrade_with_money("CIRO_TEST_LEVEL7_BUILD", 7).await;
-}
-
-async fn upgrade_with_money(variable: &str, first_level: u32) {
+#[ignore = "scripts/test.sh --all chain: needs the programs of the last release, and starknet-devnet"]
+async fn chain_the_money_of_the_last_release_is_exact_after_its_upgrade() {
     let tasks = Tasks::new();
     // The clock of this devnet is moved.
     let devnet = Devnet::start(Kind::Fleeting).await;
     let mut site = Site::open(&devnet, &tasks).await;
-    site.older_build = Some(PathBuf::from(std::env::var_os(variable).expect("its programs")));
+    site.older_build = Some(last_release());
     let mut cluster = site.cluster(2, NEVER).await;
     let [stays, leaves] = <[String; 2]>::try_from(site.clients(&cluster, 2)).unwrap();
     site.run(&cluster, &leaves, 5 * JOBS).await;
@@ -75,12 +59,10 @@ async fn upgrade_with_money(variable: &str, first_level: u32) {
     cluster.take_this_build();
     cluster.set("CIRO__BLOCKCHAIN__MAX_BLOCK_AGE_SECS", "0");
     for node in 0..3 {
-        rebuild(&mut cluster, &[node], &NEWEST.to_string()).await;
+        rebuild(&mut cluster, &[node], NEWEST).await;
         site.run(&cluster, &stays, JOBS).await;
     }
-    for level in first_level + 1..=NEWEST {
-        raise_to(&cluster, level).await;
-    }
+    raise_to(&cluster, NEWEST).await;
     site.run(&cluster, &stays, JOBS).await;
 
     assert_eq!(reserved(&cluster), 2 * PRICE);

@@ -52,6 +52,6 @@ impl Node {
 }
 
 /// The node id for a data directory. Creates the key if there is none.
-fn identity(data: &Path) -> String {
+pub(super) fn identity(data: &Path) -> String {
     run(clean(coordinator()).args(["identity", "--data-dir"]).arg(data)).trim().to_owned()
 }

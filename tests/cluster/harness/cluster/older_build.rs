@@ -1,10 +1,11 @@
-//! Clusters that begin with the programs of an older build.
+//! Clusters that begin with the programs of an older build, or with its data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::Cluster;
+use super::{Cluster, Node, node};
 use crate::harness::programs::{self, clean, run};
+use crate::harness::samples;
 
 impl Cluster {
     /// Like [`Self::start`], with the programs in `build` and the configuration files that they write.
@@ -20,6 +21,20 @@ impl Cluster {
         fs::write(file, format!("{text}\n{job_types}")).unwrap();
         cluster.begin(workers).await;
         cluster
+    }
+
+    /// Three nodes that do not run, with the data directories of a sample. Also returns where the sample is unpacked.
+    pub async fn of_sample(name: &str, settings: Vec<(String, String)>) -> (Self, PathBuf) {
+        let mut cluster = Self::prepare(3, 3, None, settings).await;
+        let dir = cluster.dir.path().to_owned();
+        samples::unpack(name, &dir);
+        for (node, key) in cluster.nodes.iter_mut().zip(1..) {
+            samples::write_key(&node.dir.join("data/node.key"), key);
+            node.id = node::identity(&node.dir.join("data"));
+        }
+        samples::write_key(&dir.join("worker-0/data/worker.key"), 11);
+        cluster.members = Vec::from_iter(cluster.nodes.iter().map(Node::address)).join(",");
+        (cluster, dir)
     }
 
     /// Programs that are started from now on are those in the directory `build`.
