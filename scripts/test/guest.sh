@@ -141,7 +141,7 @@ survives_reboot() {
   local job script='[ ! -e outputs/n ] || exec cat outputs/n; trap "echo signal >>outputs/n; exit 0" TERM; echo start >outputs/n; echo ready; sleep 3000 & wait'
   say 'a reboot during a job that saves every 30 minutes'
   job=$(on_node job submit --image $GUEST_IMAGE --timeout 1h --save-every 30m --save-grace 30s -- sh -c "$script") &&
-    within 600 'the job runs' has_logged "$job" ready && guest reboot && on_node job wait "$job" --timeout 10m >/dev/null &&
+    within 600 'the job runs' has_logged "$job" ready && guest reboot && on_node job wait "$job" --wait-timeout 10m >/dev/null &&
     [ "$(on_node job logs "$job" 2>/dev/null | grep -v '^ciro-worker: ' | xargs)" = 'start signal' ] && return
   on_node job logs "$job"
   return 1

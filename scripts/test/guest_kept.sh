@@ -49,7 +49,7 @@ limits_memory() {
   local job fill='=$(yes | head -c 16000000)'
   say 'a job that exceeds the memory together with earlier ones starts again, and one that does so alone fails'
   kept_prints 1 "a$fill; echo \$n" && kept_prints 1 "[ -z \"\$a\" ] || { b$fill; c$fill; }; echo \$n" || return
-  job=$(kept_job submit "a$fill; b$fill; c$fill") && ! on_node job wait "$job" --timeout 20m >/dev/null 2>&1 &&
+  job=$(kept_job submit "a$fill; b$fill; c$fill") && ! on_node job wait "$job" --wait-timeout 20m >/dev/null 2>&1 &&
     on_node --json job get "$job" | jq -e '.error.code == "out_of_memory"' >/dev/null && no_container_is_left
 }
 

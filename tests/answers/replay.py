@@ -41,7 +41,7 @@ failed=job submit --type fail --payload x --tag bad --max-attempts 1
 waiting=job submit --type unknown --payload x --tag later
 job wait {done} {both}
 job wait {failed}
-job wait {waiting} --timeout 0
+job wait {waiting} --wait-timeout 0
 job wait --tag old
 job get {done}
 job get {failed}

@@ -272,7 +272,7 @@ def test_a_failed_save_is_shown_with_its_cause_and_its_fix(devnet, ciro, worker,
     job = submit(ciro, f"head -c {20 * MIB} /dev/urandom >next; mv next $2/model; sleep 600")
     assert "files.store_mb" in until(lambda: job.info().get("save_failure"))["detail"]
     assert "files.store_mb" in job.explain()["detail"] and job.info()["state"] == "running"
-    assert "files.store_mb" in cli("job", "wait", job.id, "--timeout", "1s", code=None).stderr
+    assert "files.store_mb" in cli("job", "wait", job.id, "--wait-timeout", "1s", code=None).stderr
     assert "files.store_mb" in cli("job", "result", job.id, "--saved", code=4).stderr
     assert metric(devnet, 'ciro_job_checkpoints_total{outcome="failed"}') > 0
     job.cancel()

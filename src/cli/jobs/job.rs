@@ -88,7 +88,7 @@ pub enum Command {
         jobs: Selection,
         /// Maximum time to wait, such as 90s or 2h; exit code 6 after that, or 3 if no node answers. By default 300 s,
         /// and --patience in an outage
-        #[arg(long = "wait-timeout", alias = "timeout", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
+        #[arg(long = "wait-timeout", value_name = "DURATION", value_parser = crate::terminal::typed::seconds)]
         timeout: Option<u64>,
     },
     /// Write a job's output unchanged, after comparing it with the digest that its worker signed
