@@ -229,14 +229,14 @@ soak() {
 secure_devnet() { CIRO_DEVNET_DIR=$SECURE_DIR devnet "$@"; }
 
 # The speed of a machine varies by more than tokens cost, even from second to second. So two networks are loaded together,
-# and take turns. Equal networks differ too, so each round starts new ones. Both have the feature level that tokens need.
+# and take turns. Equal networks differ too, so each round starts new ones.
 tokens() {
   local round
   rm -f "$OUT"/tokens*
   for ((round = 1; round <= TOKENS_ROUNDS; round++)); do
     step "tokens: round $round of $TOKENS_ROUNDS"
-    { devnet down && devnet up 3 --workers 0 --kafka none && secure_devnet up 3 --workers 0 --kafka none --secure &&
-      "$(bin ciro-coordinator)" --node "$(apis | head -n 1)" cluster feature-level --raise; } >/dev/null || die "no cluster to measure"
+    { devnet down && devnet up 3 --workers 0 --kafka none && secure_devnet up 3 --workers 0 --kafka none --secure; } >/dev/null ||
+      die "no cluster to measure"
     (tokens_round) >>"$OUT/tokens.tsv" && secure_devnet down >/dev/null || die "round $round with tokens failed, see $OUT/tokens.log"
   done
   bench tokens ratio "$OUT/tokens.tsv"
