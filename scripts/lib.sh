@@ -162,6 +162,25 @@ PROFILE=release # or debug, as the build directory is named
 # bin NAME: the path of a program, in $CIRO_BIN_DIR if that is set, otherwise in the build directory.
 bin() { printf '%s/%s' "${CIRO_BIN_DIR:-${CARGO_TARGET_DIR:-$ROOT/target}/$PROFILE}" "$1"; }
 
+# Before a debug build: a checkout that has built nothing yet gets the compiled libraries of this machine's last build,
+# or those that CI has kept. Checkouts cannot use one directory, because cargo would take our crates of one for the other's.
+share_libraries() {
+  local own=${CARGO_TARGET_DIR:-$ROOT/target} last
+  last=$(cache_dir)/last-build
+  copy_libraries "$last" "$own" || copy_libraries "$(cache_dir)/libraries" "$own"
+  mkdir -p "$(cache_dir)" 2>/dev/null && ln -sfn "$(realpath -m "$own")" "$last"
+  return 0
+}
+
+# copy_libraries FROM TO: from one of cargo's directories into a new one. Fails while cargo works in FROM.
+copy_libraries() {
+  local from=$1/debug to=$2/debug
+  [ -d "$from/build" ] && [ ! -e "$to/build" ] && rm -rf "$to/build.part" && mkdir -p "$to/build.part" || return
+  flock --nonblock --shared "$from/.cargo-build-lock" \
+    find "$from/build" -mindepth 1 -maxdepth 1 ! -name 'ciro-*' -exec cp -a --reflink=auto -t "$to/build.part" {} + &&
+    mv "$to/build.part" "$to/build"
+}
+
 # Builds both programs. A debug build is the one of the tests, so that no library is compiled twice.
 build_programs() {
   if [ -n "${CIRO_BIN_DIR:-}" ]; then
@@ -175,6 +194,7 @@ build_programs() {
   need_build_tools
   if [ "$PROFILE" = debug ]; then
     need_openssl
+    share_libraries
     cargo_command=(programs) seconds=$((DEBUG_CPU_SECS / $(nproc) + SERIAL_SECS))
   fi
   step "building ($PROFILE; the first time takes about $(((seconds + 30) / 60)) minutes on $(nproc) cores)"

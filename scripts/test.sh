@@ -4,7 +4,8 @@
 #   scripts/test.sh             the quick tests: format, units, and five cluster scenarios; the log is run/test.log
 #   scripts/test.sh --rest      the other steps of CI: lints, the slower Rust tests, Python, the web UI, the demo; adds to the log
 #   scripts/test.sh --ci        both, with one build
-#   scripts/test.sh --all       all there is, also what takes long or needs a Starknet node, which is built at first use
+#   scripts/test.sh --all       all there is, also what takes long or needs a Starknet node, which is built at first use;
+#                               at the same commit, it continues with the steps that have not passed yet
 #   scripts/test.sh STEP...     only these (the names are printed by --list); with --all in their long form
 #
 # A step that fails does not stop the others. The summary has each step's wall and CPU time, and says what could not
@@ -36,44 +37,34 @@ RUN=$ROOT/run/test-$$
 . scripts/test/pilot.sh
 . scripts/test/shell.sh
 
-# Without a Starknet node, CI builds one for `payment`. That must not take the time of another step.
-if scripts/starknet.sh program >/dev/null 2>&1; then PAYMENT=essential; else PAYMENT=last; fi
-
 # Every step, with the first command that runs it (the quick one, --rest, or only --all), and with its kind:
 #
 #   first      runs before the others
 #   computes   has no time limits, and runs at idle priority beside the next kind
 #   waits      leaves the CPUs idle for much of its time
-#   essential  tests money or users' code. It runs afterwards with nothing beside it, however late it is
-#   last       follows in this order, also with nothing beside it, and begins only if it can end before CIRO_TEST_END_SECS
+#   last       runs afterwards, with nothing beside it
 TABLE=(
   {format,build}:quick:first
-  {scripts,go,alerts,python_lints,contracts,clippy,seeds}:rest:computes
+  {scripts,alerts,python_lints,contracts,clippy,seeds}:rest:computes
   {unit,smoke}:quick:waits
   {timers,disks,integration,scenarios,broker}:rest:waits
-  {python,containers}:rest:essential
-  {alone,chaos,demo,ui}:rest:last
-  "payment:rest:$PAYMENT"
-  {chain,features,proto,workflow,long_scenarios,upgrade,wan,s3,engines,examples,checkpoints,fuzz_archives}:all:last
+  {python,alone,chaos,demo,ui}:rest:last
+  {go,containers,payment,chain,features,proto,workflow,long_scenarios,upgrade,wan,s3}:all:last
+  {engines,examples,checkpoints,fuzz_archives}:all:last
   {gpus,notebooks,model_servers,remote_shell,pools,windows}:all:last
   {confined,manifests,kubelet,compose,brokers,packages,pilot,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")
 RUST_TESTS=(unit seeds timers disks integration smoke scenarios alone) # what the name `tests` stands for
 ALL=no
+COMMIT='' # with --all, the commit of a checkout without changes
 TOOLS=$(cache_dir)/tools
 DENY_VERSION=0.20.2
 SCHEMATHESIS_VERSION=4.32.5
 RUFF_VERSION=0.17.9
 MYPY_VERSION=2.5.0
 FUZZ_SECS=100
-OLDEST=afa5f9f007a2806780507a1f317cffbd46dcb977 # the release with feature level 1
-LEVEL2=3571be68a3af25bfc11caae9ca3c6621cdaff7b9 # the release with feature level 2
-LEVEL3=034d0ce5dc1b461600ea204a08d235ef5157d495 # version 0.2.0
-LEVEL4=7936964166dcf9fdbc1a4de26c91ca185f7ada1d # version 0.3.0
-LEVEL5=cce18bd4efd09f94b6fefe22027157d6d258fae2 # version 0.4.0
-LEVEL6=4e0690e75044caa63b53a9414fa4c501f4dc9af3 # version 0.5.0
-LEVEL7=824fbcfa1c147b5a52c06457030709841290bae1 # version 0.6.0
+RELEASE=b32f583e3fd29acbc559033ed869ee6ba92e7fce # version 0.7.0, from which a cluster upgrades without a stop
 WANTED_THREADS=${RUST_TEST_THREADS:-}
 
 # As in the aliases of .cargo/config.toml. With other features, a step would compile libraries again.
@@ -93,7 +84,7 @@ step_format() {
 step_scripts() {
   local tools
   options_as_documented && demo_table_is_short && aliases_share_libraries && gaps_in_the_table_are_found || return
-  only_last_steps_are_skipped_when_late && functions_have_names_of_their_own || return
+  only_steps_outside_ci_may_be_skipped && passed_steps_are_remembered && functions_have_names_of_their_own || return
   tools=$(python_tools ruff "ruff==$RUFF_VERSION") && "$tools/ruff" check --no-cache --select E4,E7,E9,F \
     tests/cluster tests/wan tests/bench tests/model_image tests/pilot examples || return
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
@@ -103,13 +94,38 @@ step_scripts() {
     src/cli/shell/*.sh scripts/test/linting-rustc tests/gpu/{nvidia-smi,systemctl}
 }
 
-only_last_steps_are_skipped_when_late() {
+# in_trial_run NAME FUNCTION: calls FUNCTION in a run of its own, whose steps may be replaced.
+in_trial_run() { (RUN=$RUN/$1 && LOG=$RUN/log && TESTS=$RUN/none && PLACE=foreground && ALL=no && mkdir "$RUN" && "$2") 2>/dev/null; }
+
+skip_two_steps() {
+  step_ui() { skip 'no browser'; }
+  step_wan() { skip 'not root'; }
+  run_steps ui wan >/dev/null
+  say "$(verdict_of ui) $(verdict_of wan)"
+}
+
+only_steps_outside_ci_may_be_skipped() {
   local said
-  said=$(CIRO_TEST_END_SECS=$((SECONDS + 15 * 60)) && RUN=$RUN/late && LOG=$RUN/log && TESTS=$RUN/none && PLACE=foreground && mkdir "$RUN" &&
-    step_python() { true; } && step_alone() { false; } && step_ui() { true; } && run_steps alone ui python >/dev/null &&
-    verdict_of python && verdict_of ui && say_unchecked alone)
-  [[ $said = ok?ok*'alone: THIS STEP WAS NOT RUN'* ]] ||
-    { say "a late run must run python and ui, and warn that it skips alone, but it says: $said"; return 1; }
+  said=$(in_trial_run skipping skip_two_steps)
+  [ "$said" = 'FAILED skipped' ] || { say "a step of CI that cannot run must fail, and another is skipped, but: $said"; return 1; }
+}
+
+pass_one_step_of_four() {
+  local XDG_CACHE_HOME=$RUN ALL=yes COMMIT=one
+  clean_commit() { say one; }
+  step_ui() { true; }
+  step_demo() { false; }
+  step_wan() { skip 'not root'; }
+  step_s3() { leave_out 'no MinIO'; }
+  run_steps ui demo wan s3 >/dev/null
+  not_passed ui demo wan s3
+  COMMIT=another not_passed ui
+}
+
+passed_steps_are_remembered() {
+  local said
+  said=$(in_trial_run remembering pass_one_step_of_four | paste -sd ' ')
+  [ "$said" = 'demo wan s3 ui' ] || { say "--all must remember only whole passes, for one commit, but it would run: $said"; return 1; }
 }
 
 # All files of the steps are read into one shell, where a second function of one name replaces the first in silence.
@@ -229,45 +245,28 @@ step_s3() {
 
 step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 repeat_tests '(archive|checkpoint)::tests::fuzz'; }
 
-# Nodes and workers of each release are replaced by ours, one after the other, while jobs come and run.
+# Nodes and workers of the last release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
   local tools
-  older_build "$OLDEST" && export CIRO_TEST_LEVEL1_BUILD=$BUILD || return
-  older_build "$LEVEL2" && export CIRO_TEST_LEVEL2_BUILD=$BUILD || return
-  older_build "$LEVEL3" && export CIRO_TEST_LEVEL3_BUILD=$BUILD || return
-  older_build "$LEVEL4" && export CIRO_TEST_LEVEL4_BUILD=$BUILD || return
-  older_build "$LEVEL5" && export CIRO_TEST_LEVEL5_BUILD=$BUILD || return
-  older_build "$LEVEL6" && export CIRO_TEST_LEVEL6_BUILD=$BUILD || return
-  older_build "$LEVEL7" && export CIRO_TEST_LEVEL7_BUILD=$BUILD || return
-  tools=$(older_package "$LEVEL3") && export CIRO_TEST_LEVEL3_PYTHON=$tools/python || return
-  tools=$(older_package "$LEVEL4") && export CIRO_TEST_LEVEL4_PYTHON=$tools/python || return
-  tools=$(older_package "$LEVEL5") && export CIRO_TEST_LEVEL5_PYTHON=$tools/python || return
-  tools=$(older_package "$LEVEL6") && export CIRO_TEST_LEVEL6_PYTHON=$tools/python || return
-  tools=$(older_package "$LEVEL7") && export CIRO_TEST_LEVEL7_PYTHON=$tools/python || return
-  need_node && contracts/python.sh --version && CIRO_TEST_DEVNET=$(scripts/starknet.sh program) && export CIRO_TEST_DEVNET || return
-  own_tests || return
-  debug_programs && scripts/python.sh test -k older_worker
+  release_build || return
+  tools=$(python_tools "sdk-${RELEASE::12}" aiohttp==3.14.5 "git+file://$ROOT@$RELEASE#subdirectory=sdk/python") || return
+  CIRO_TEST_RELEASE_PYTHON=$tools/python own_tests
 }
 
-# older_package COMMIT: prints the directory of a Python that has the package of that release.
-older_package() { python_tools "sdk-${1::12}" aiohttp==3.14.5 "git+file://$ROOT@$1#subdirectory=sdk/python"; }
-
-# older_build COMMIT: sets BUILD to the directory of its programs, built once a machine. With today's profile and flags for C,
-# cargo takes the libraries that did not change from those of our own build, and leaves them as they are.
-older_build() {
-  local commit=$1 source libraries=${CARGO_TARGET_DIR:-$ROOT/target} status=0
-  BUILD=$(cache_dir)/build-${commit::12}
-  [ ! -d "$BUILD" ] || return 0
-  git cat-file -e "$commit^{tree}" 2>/dev/null ||
-    skip "the history here does not go back to ${commit::12}: NO UPGRADE WAS CHECKED (git fetch --unshallow)" || return
+# Exports CIRO_TEST_RELEASE_BUILD, the directory with the programs of the last release. They are built once on a machine.
+release_build() {
+  local build source status=0
+  build=$(cache_dir)/build-${RELEASE::12}
+  export CIRO_TEST_RELEASE_BUILD=$build
+  [ ! -d "$build" ] || return 0
+  git cat-file -e "$RELEASE^{tree}" 2>/dev/null ||
+    skip "the history here does not go back to ${RELEASE::12}: NO UPGRADE WAS CHECKED (git fetch --unshallow)" || return
   need_openssl && source=$(mktemp -d) || return
-  say "building the programs of ${commit::12} (some minutes, once)"
-  git archive "$commit" | tar -x -C "$source" && cp -r .cargo "$source" &&
-    git show "$commit:Cargo.toml" | awk '/^\[/ { here = /^\[profile\.dev/ } !here' >"$source/Cargo.toml" &&
-    awk '/^\[/ { here = /^\[profile\.dev/ } here' Cargo.toml >"$source/profile.toml" &&
-    (cd "$source" && RUSTC_WORKSPACE_WRAPPER='' CARGO_BUILD_BUILD_DIR=$libraries CARGO_TARGET_DIR=$source/target \
-      cargo build --locked --bins --test tidy --features kafka-tls --config profile.toml --config profile.dev.debug=false) &&
-    mkdir -p "$BUILD.new" && cp "$source"/target/debug/ciro-{coordinator,worker} "$BUILD.new" && mv "$BUILD.new" "$BUILD" || status=1
+  say "building the programs of ${RELEASE::12} (some minutes, once)"
+  copy_libraries "${CARGO_TARGET_DIR:-$ROOT/target}" "$source/target"
+  git archive "$RELEASE" | tar -x -C "$source" &&
+    (cd "$source" && RUSTC_WORKSPACE_WRAPPER='' CARGO_TARGET_DIR=$source/target cargo programs --locked) &&
+    mkdir -p "$build.new" && cp "$source"/target/debug/ciro-{coordinator,worker} "$build.new" && mv "$build.new" "$build" || status=1
   rm -rf "$source"
   return "$status"
 }
@@ -323,21 +322,19 @@ command_lines_with() {
 # The contracts call by call; each job is paid once, whenever the leader dies; and the vault with timed blocks.
 step_payment() {
   local status=0
-  need_node && contracts/python.sh --version || return
-  (fix_seed && contracts/test.sh) || status=1
+  scripts/starknet.sh fetch && contracts/python.sh --version || return
+  contracts/test.sh || status=1
   at_a_time 2
   own_tests || status=1
   return "$status"
 }
 
-# Only --all draws new random histories.
-fix_seed() { [ "$ALL" = yes ] || export CIRO_TEST_SEED=${CIRO_TEST_SEED:-1}; }
-
 # The other tests that need a Starknet node, and the demo where jobs are settled and the broker is a real one.
 step_chain() {
   local status=0
-  need_node && contracts/python.sh --version && CIRO_TEST_DEVNET=$(scripts/starknet.sh program) || return
+  scripts/starknet.sh fetch && contracts/python.sh --version && CIRO_TEST_DEVNET=$(scripts/starknet.sh program) || return
   export CIRO_TEST_DEVNET
+  release_build || return
   at_a_time 2
   own_tests || status=1
   debug_programs && PATH=$CIRO_BIN_DIR:$PATH examples/paid/run.sh "$ROOT/run/paid" || status=1
@@ -570,21 +567,11 @@ has_node() { scripts/starknet.sh status --json | jq -e .installed >/dev/null; }
 # with the first step, and gives it the time that the steps leave over.
 build_node_meanwhile() {
   [ "$ALL" = yes ] || return 0
-  case " $* " in *' payment '* | *' chain '* | *' upgrade '*) ;; *) return 0 ;; esac
+  case " $* " in *' payment '* | *' chain '*) ;; *) return 0 ;; esac
   has_node && return
   say "building a Starknet node in the background: about 30 minutes of CPU time, once; its log is $LOG.node"
   scripts/starknet.sh fetch --gently >"$LOG.node" 2>&1 </dev/null &
   NODE_BUILD=$!
-}
-
-# With --all it waits for that build, and says how far it is; if it failed, this is the second try. CI builds until it
-# is late, and its next run continues that build.
-need_node() {
-  [ "$ALL" = no ] || { scripts/starknet.sh fetch; return; }
-  local left
-  left=$(spare_secs)
-  [ "$left" -le 0 ] || timeout "$left" scripts/starknet.sh fetch
-  has_node || skip 'PAYMENT WAS NOT TESTED: there is no Starknet node on the PATH or in the cache. scripts/starknet.sh fetch builds it'
 }
 
 # Some tests fill a disk, for which they mount a small one. Not everybody may, nor root in every container.
@@ -619,13 +606,13 @@ choose_steps() {
   local name
   CHOSEN=()
   for name in "${@:2}"; do
-    case $name in stories) name=long_scenarios ;; places) name=confined ;; kubernetes) name=kubelet ;; esac # their former names
     case " ${STEPS[*]} " in
       *" $name "*) CHOSEN+=("$name") ;;
       *) [ "$name" = tests ] && CHOSEN+=("${RUST_TESTS[@]}") || die "unknown step $name; the steps are: tests ${STEPS[*]}" ;;
     esac
   done
   [ $# != 1 ] || mapfile -t CHOSEN < <(steps_of "$1")
+  [ $# != 1 ] || mapfile -t CHOSEN < <(not_passed "${CHOSEN[@]}")
   # The build comes first, so that foreground and background do not both begin it.
   [[ -z $(of_kind waits "${CHOSEN[@]}") || " ${CHOSEN[*]} " = *' build '* ]] || CHOSEN=(build "${CHOSEN[@]}")
   [ "$ALL" = yes ] || printf '%s\n' "${CHOSEN[@]}" | grep -vxFf <(steps_of quick) >/dev/null || ALLOCATOR=()
@@ -642,14 +629,15 @@ say_other_steps() {
       say "--all adds: $(steps_of all | paste -sd ' ')" | fold -sw 120
       say 'to run these: scripts/test.sh --all; one of them: scripts/test.sh --all STEP'
       ;;
+    *all) say "$((${#STEPS[@]} - $(not_passed "${STEPS[@]}" | wc -l))) of ${#STEPS[@]} steps are noted as passed at ${COMMIT:-a commit: this checkout has changes}" ;;
   esac
 }
 
-# in_background ALL NAME...: the second process of a run.
+# in_background ALL COMMIT NAME...: the second process of a run.
 in_background() {
   local name
-  ALL=$1 PLACE=background
-  for name in "${@:2}"; do run_step "$name"; done
+  ALL=$1 COMMIT=$2 PLACE=background
+  for name in "${@:3}"; do run_step "$name"; done
 }
 
 main() {
@@ -660,7 +648,7 @@ main() {
     --background) in_background "${@:3}" && exit 0 ;;
     --rest) tiers=rest && shift ;;
     --ci) tiers='quick|rest' && shift ;;
-    --all) tiers='quick|rest|all' ALL=yes && shift ;;
+    --all) tiers='quick|rest|all' ALL=yes COMMIT=$(clean_commit); shift ;;
   esac
   choose_steps "$tiers" "$@"
   mkdir -p "$RUN" || die "cannot create $RUN"

@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 150
     container:
       image: rust:1.100-bookworm
-      # Some tests run podman, or mount a small file system to fill it.
+      # Some tests mount a small file system to fill it.
       options: --init --privileged
     steps:
       - uses: actions/checkout@v4
@@ -31,26 +31,10 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version: 26
-      - name: Restore the Starknet node
-        id: starknet
-        uses: actions/cache/restore@v4
-        with:
-          path: ~/.cache/ciro/starknet-devnet-*[0-9]
-          key: starknet-${{ hashFiles('scripts/starknet.sh') }}
-      # .ci/run would build it only if the time allows.
-      - name: Build the Starknet node
-        if: steps.starknet.outputs.cache-hit != 'true'
-        run: scripts/starknet.sh fetch
-      - name: Save the Starknet node
-        if: steps.starknet.outputs.cache-hit != 'true'
-        uses: actions/cache/save@v4
-        with:
-          path: ~/.cache/ciro/starknet-devnet-*[0-9]
-          key: ${{ steps.starknet.outputs.cache-primary-key }}
       - name: Restore the compiled libraries
         uses: actions/cache@v4
         with:
-          path: ~/.cache/ciro/target
+          path: ~/.cache/ciro/libraries
           key: libraries-${{ hashFiles('Cargo.lock', 'Cargo.toml') }}
       - run: .ci/run
       - name: Keep the log of a failed run

@@ -56,7 +56,7 @@ make_packages() {
 
 step_packages() {
   open_network && need_tools systemd-nspawn:systemd-container pgrep:procps && make_packages || return
-  lab && one_machine && three_machines && older_build "$OLDEST" && package_upgrade && return
+  lab && one_machine && three_machines && release_build && package_upgrade && return
   show_journals
   return 1
 }
@@ -149,17 +149,17 @@ three_machines() {
   shut_down "${machines[@]}"
 }
 
-# The oldest build had no package. Its programs get today's, with units that wait for no notification.
-oldest_package() {
-  dpkg-deb --raw-extract "$DEB" "$SITE/old" && install --strip "$BUILD"/ciro-* "$SITE/old/usr/bin" &&
-    sed -i 's/^Type=notify/Type=exec/' "$SITE"/old/lib/systemd/system/* && rm "$SITE/old/DEBIAN/md5sums" &&
+# The programs of the last release, in today's package.
+release_package() {
+  dpkg-deb --raw-extract "$DEB" "$SITE/old" && install --strip "$CIRO_TEST_RELEASE_BUILD"/ciro-* "$SITE/old/usr/bin" &&
+    rm "$SITE/old/DEBIAN/md5sums" &&
     sed -i 's/^Version: .*/Version: 0.0.1/' "$SITE/old/DEBIAN/control" && dpkg-deb -Znone --build "$SITE/old" "$SITE/old.deb" >/dev/null
 }
 
 package_upgrade() {
   local machine members='' machines=(old-{1,2,3})
-  step "an upgrade from ${OLDEST::12}, under load"
-  oldest_package && boot "${machines[@]}" || return
+  step "an upgrade from ${RELEASE::12}, under load"
+  release_package && boot "${machines[@]}" || return
   for machine in "${machines[@]}"; do
     cp "$SITE/old.deb" "$SITE/machines/$machine/root" &&
       on "$machine" 'dpkg --install old.deb >/dev/null; install -d -o ciro -m 700 /var/lib/ciro-coordinator' &&

@@ -4,7 +4,7 @@
 # A step is the function `step_NAME`, and runs in a subshell. So all that it reports goes into files below $RUN:
 # NAME.out has its output, NAME.result its verdict and times, NAME.skip and NAME.left what it has not checked.
 
-# Ends a step without a verdict.
+# Ends a step that cannot run here. A step of CI fails by that, and any other is left without a verdict.
 skip() {
   say "$*" >"$RUN/$STEP.skip"
   return 1
@@ -29,33 +29,23 @@ run_steps() {
   else
     for name in "${computing[@]}" "${waiting[@]}"; do run_step "$name"; done
   fi
-  for name in $(of_kind essential "$@") $(of_kind last "$@"); do run_step "$name"; done
+  for name in $(of_kind last "$@"); do run_step "$name"; done
 }
 
 run_step() {
   local STEP=$1 began=$SECONDS ticks verdict=ok out=$RUN/$1.out
   ticks=$(cpu_ticks)
   step "$STEP" | tee "$out"
-  { is_in_time && "step_$STEP"; } 2>&1 | tee -a "$out" || verdict=FAILED
-  [ ! -e "$RUN/$STEP.skip" ] || verdict=skipped
+  "step_$STEP" 2>&1 | tee -a "$out" || verdict=FAILED
+  if [ -e "$RUN/$STEP.skip" ]; then
+    tee -a "$out" <"$RUN/$STEP.skip"
+    if steps_of all | grep -x "$STEP" >/dev/null; then verdict=skipped; else verdict=FAILED; fi
+  fi
   if [ $verdict = ok ] && [ ! -e "$RUN/$STEP.left" ]; then check_tests_ran "$STEP" "$out" | tee -a "$out" || verdict=FAILED; fi
   say "$verdict $((SECONDS - began)) $((($(cpu_ticks) - ticks) / TICKS_PER_SECOND)) $PLACE" >"$RUN/$STEP.result"
   [ $verdict != FAILED ] || warn "$STEP failed"
+  remember "$STEP"
   [ "$PLACE" = background ] || cat "$out" >>"$LOG"
-}
-
-# A run that is ended from outside gives no verdict on any step. So on a slow machine, the last steps give way.
-is_in_time() {
-  [ -n "${CIRO_TEST_END_SECS:-}" ] && [ "$(spare_secs)" -le 0 ] && [ -n "$(of_kind last "$STEP")" ] || return 0
-  skip "THIS STEP WAS NOT RUN, because the steps before it took $((SECONDS / 60)) minutes. To run it: scripts/test.sh $STEP"
-}
-
-# How much later the current step could begin, and still end before CIRO_TEST_END_SECS. Its minutes are those of the
-# slowest machine that we know, with a margin.
-spare_secs() {
-  local minutes=21
-  case $STEP in chaos | demo | ui) minutes=8 ;; esac
-  say $((${CIRO_TEST_END_SECS:-0} - minutes * 60 - SECONDS))
 }
 
 TICKS_PER_SECOND=$(getconf CLK_TCK)
@@ -77,7 +67,7 @@ busy_ticks() { awk '$1 == "cpu" { print $2 + $3 + $4 + $7 + $8 }' /proc/stat; }
 start_background() {
   say "in the background, at idle priority: $*"
   setsid bash -c "$(declare -f with_niceness when_idle); when_idle \"\$@\"" _ \
-    bash scripts/test.sh --background "$RUN" "$ALL" "$@" >"$RUN/background" 2>&1 </dev/null &
+    bash scripts/test.sh --background "$RUN" "$ALL" "$COMMIT" "$@" >"$RUN/background" 2>&1 </dev/null &
   BACKGROUND=$!
 }
 
@@ -97,6 +87,33 @@ finish_background() {
 end_background() {
   [ -z "${BACKGROUND:-}" ] || kill -- "-$BACKGROUND" 2>/dev/null
   [ -z "${NODE_BUILD:-}" ] || kill "$NODE_BUILD" 2>/dev/null
+}
+
+# ------------------------------------------------- the steps that have passed
+
+# Prints the checkout's commit. Fails if a file differs from it.
+clean_commit() { [ -z "$(git status --porcelain 2>&1)" ] && git rev-parse HEAD; }
+
+# mark_of NAME: the file which says that the long form of this step has passed at $COMMIT.
+mark_of() { say "$(cache_dir)/passed/$COMMIT/$1"; }
+
+# remember NAME: notes the step's verdict, unless the checkout has changed since the run began. A step that has left a
+# part out has not passed.
+remember() {
+  local mark
+  [ "$ALL" = yes ] && [ -n "$COMMIT" ] && [ "$(clean_commit)" = "$COMMIT" ] || return 0
+  mark=$(mark_of "$1")
+  rm -f "$mark"
+  [ "$(verdict_of "$1")" = ok ] && [ ! -e "$RUN/$1.left" ] || return 0
+  mkdir -p "${mark%/*}" && : >"$mark"
+}
+
+# not_passed NAME...: those of these steps that --all still has to run.
+not_passed() {
+  local name
+  for name in "$@"; do
+    [ -n "$COMMIT" ] && [ -e "$(mark_of "$name")" ] || say "$name"
+  done
 }
 
 # --------------------------------------------------------------- the summary

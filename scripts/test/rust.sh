@@ -14,7 +14,7 @@ step_build() { build_once; }
 build_once() {
   [ ! -e "$TESTS" ] || return 0
   [ ! -e "$TEST_PROGRAMS" ] || { say 'the build has failed, see above'; return 1; }
-  need_openssl && build_tests >"$TEST_PROGRAMS" && list_tests >"$TESTS.listed" || return
+  need_openssl && share_libraries && build_tests >"$TEST_PROGRAMS" && list_tests >"$TESTS.listed" || return
   assign_steps tests/steps.txt "$TESTS.listed" >"$TESTS.new" && mv "$TESTS.new" "$TESTS"
 }
 
@@ -118,24 +118,29 @@ step_long_scenarios() {
   local status=0
   step_scenarios || status=1
   new_seeds || status=1
-  CIRO_SIM_SEEDS=1000 repeat_tests no_file_is_lost || status=1
   return "$status"
 }
 
-# Seeds that CI never runs. Those from a million on combine the features, so they get the larger share.
+# Seeds that CI never runs. Those from a million on combine the features, so they get the most time.
 new_seeds() {
   local seed=${CIRO_TEST_SEED:-$((RANDOM * 32768 + RANDOM))} status=0
   say "new seeds: CIRO_TEST_SEED=$seed repeats them"
-  seeds_from $((1000 + seed % 990000)) 500 ' sim::tests::seeds$' || status=1
-  seeds_from $((2000000 + seed)) 1000 ' sim::tests::seeds$' || status=1
-  seeds_from $((1000 + seed)) 30 raft_keeps || status=1
+  seeds_for 3 $((1000 + seed % 900000)) 50 ' sim::tests::seeds$' || status=1
+  seeds_for 10 $((2000000 + seed)) 25 ' sim::tests::seeds$' || status=1
+  seeds_for 4 $((1000 + seed)) 2 raft_keeps || status=1
+  seeds_for 3 $((1000 + seed)) 40 no_file_is_lost || status=1
   return "$status"
 }
 
-# seeds_from FIRST COUNT REGEX
-seeds_from() {
-  say "CIRO_SIM_FROM=$1 CIRO_SIM_SEEDS=$2"
-  CIRO_SIM_FROM=$1 CIRO_SIM_SEEDS=$2 repeat_tests "$3"
+# seeds_for MINUTES FIRST COUNT REGEX: runs these tests on COUNT further seeds at a time, until the time is over.
+seeds_for() {
+  local end=$((SECONDS + $1 * 60)) next=$2
+  while [ "$SECONDS" -lt "$end" ]; do
+    say "CIRO_SIM_FROM=$next CIRO_SIM_SEEDS=$3"
+    CIRO_SIM_FROM=$next CIRO_SIM_SEEDS=$3 repeat_tests "$4" || return
+    next=$((next + $3))
+  done
+  say "$((next - $2)) new seeds have passed in $1 minutes"
 }
 
 # The documented lines that replay simulated seeds, word for word, but with fewer of them.
