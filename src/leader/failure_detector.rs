@@ -16,7 +16,8 @@
 //! that were heard, have changed in the log or have become overdue, and those whose case is still open.
 //!
 //! An online worker is unhealthy while its heartbeats report a problem
-//! ([`HealthReport::ailments`]): it keeps its running jobs and gets no new ones.
+//! ([`HealthReport::ailments`]): it keeps its running jobs and gets no new ones. So is one whose version is too old.
+//! Every rule that looks for another worker, also in `apply`, then leaves it out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -28,7 +29,7 @@ use ciro_base::soft_state::Heartbeats;
 
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
-use ciro_domain::workers::worker::Liveness;
+use ciro_domain::workers::worker::{Liveness, is_too_old};
 use ciro_domain::workers::worker_health::HealthReport;
 use ciro_domain::{Command, WorkerId};
 use tracing::info;
@@ -73,6 +74,7 @@ pub(super) struct Case {
     /// The age of its oldest award.
     holds_for: Option<Duration>,
     may_rest: bool,
+    is_too_old: bool,
 }
 
 #[derive(Default)]
@@ -137,7 +139,8 @@ impl FailureDetector {
                 let jobs = state.jobs_of(worker).into_iter().flatten();
                 let awarded = jobs.filter_map(|job| Some(state.job(*job)?.run_of(worker)?.award.assigned_at)).min();
                 let holds_for = awarded.map(|awarded| Duration::from_millis(at.since(awarded)));
-                cases.push(Case { worker, old: known.verdict, holds_for, may_rest: state.is_crowd() });
+                let is_too_old = is_too_old(&known.version);
+                cases.push(Case { worker, old: known.verdict, holds_for, may_rest: state.is_crowd(), is_too_old });
             } else {
                 self.unheard.remove(&worker);
                 self.unanswered.remove(&worker);
@@ -160,7 +163,7 @@ impl FailureDetector {
     }
 
     fn decide(&mut self, heartbeats: &Heartbeats, limit: Duration, now: Instant, case: Case) -> Need {
-        let Case { worker, old, holds_for, may_rest } = case;
+        let Case { worker, old, holds_for, may_rest, .. } = case;
         let led_for = now.saturating_duration_since(*self.since.get_or_insert(now));
         let heard = heartbeats.read(worker, |heard| (heard.instant, heard.overdue(now), heard.health_report()));
         let Some((heard_at, overdue, health_report)) = heard else {
@@ -176,7 +179,7 @@ impl FailureDetector {
             self.unanswered.remove(&worker);
         }
         if old == Liveness::Offline {
-            return if whole_silence < limit / 2 { back(worker, health_report) } else { Need::Nothing };
+            return if whole_silence < limit / 2 { back(case, health_report) } else { Need::Nothing };
         }
         let listened =
             if self.unanswered.contains(&worker) { heartbeats.connected_for(now).max(led_for) } else { led_for };
@@ -185,13 +188,14 @@ impl FailureDetector {
         if is_gone(silence.min(listened), asked, limit) {
             return offline(worker, Some(silence));
         }
-        if doubtful { Need::Ask } else { self.examine(now, worker, old, health_report) }
+        if doubtful { Need::Ask } else { self.examine(now, case, health_report) }
     }
 
     /// Compares the health that an online worker reports with its status in the log.
-    fn examine(&mut self, now: Instant, worker: WorkerId, old: Liveness, health_report: HealthReport) -> Need {
+    fn examine(&mut self, now: Instant, case: Case, health_report: HealthReport) -> Need {
+        let Case { worker, old, is_too_old, .. } = case;
         let ailments = health_report.ailments(old == Liveness::Unhealthy);
-        let is = if ailments.is_empty() { Liveness::Online } else { Liveness::Unhealthy };
+        let is = if ailments.is_empty() && !is_too_old { Liveness::Online } else { Liveness::Unhealthy };
         if is == old {
             self.differing.remove(&worker);
             return Need::Nothing;
@@ -203,7 +207,7 @@ impl FailureDetector {
         if is == Liveness::Online {
             info!(worker = %worker, "worker is healthy again");
         } else {
-            info!(worker = %worker, ?ailments, "worker is unhealthy");
+            info!(worker = %worker, ?ailments, is_too_old, "worker is unhealthy");
         }
         Need::Tell(is)
     }
@@ -240,10 +244,10 @@ fn offline(worker: WorkerId, silence: Option<Duration>) -> Need {
 }
 
 /// A returning worker gets its current health status at once, so an unhealthy one gets no jobs.
-fn back(worker: WorkerId, health_report: HealthReport) -> Need {
+fn back(Case { worker, is_too_old, .. }: Case, health_report: HealthReport) -> Need {
     let ailments = health_report.ailments(false);
     info!(worker = %worker, ?ailments, "worker is online again");
-    Need::Tell(if ailments.is_empty() { Liveness::Online } else { Liveness::Unhealthy })
+    Need::Tell(if ailments.is_empty() && !is_too_old { Liveness::Online } else { Liveness::Unhealthy })
 }
 
 /// Whether a worker that was silent for so long is pinged.

@@ -3,6 +3,7 @@
 use ciro_base::soft_state::LastHeartbeat;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_domain::testing::fixtures;
+use ciro_domain::workers::worker::Capabilities;
 use ciro_domain::{JobId, PeerId, Price};
 
 use super::*;
@@ -47,7 +48,7 @@ impl DetectorHarness {
             &self.heartbeats,
             LIMIT,
             now,
-            Case { worker: WORKER, old, holds_for: None, may_rest: false },
+            Case { worker: WORKER, old, holds_for: None, may_rest: false, is_too_old: false },
         )
     }
 }
@@ -101,6 +102,30 @@ fn a_worker_that_says_for_long_that_its_memory_is_full_is_unfit_until_it_says_ot
     detector.hear(WORKER, 50_000, proto::Heartbeat { cannot_run: true, ..Default::default() });
     let back = detector.judge(50_000, Liveness::Offline);
     assert_eq!(back, Need::Tell(Liveness::Unhealthy), "it comes back as it is");
+}
+
+/// Otherwise a run on a worker that is cut off would be given up for a worker that never takes it.
+#[test]
+fn a_worker_before_the_floor_is_unhealthy_until_it_is_upgraded() {
+    let mut detector = DetectorHarness::new();
+    let mut verdict = Liveness::Online;
+    let mut changes = Vec::new();
+    for millis in (0..20_000).step_by(500) {
+        let version = if millis < 10_000 { "0.6.0" } else { "0.7.0" }.to_owned();
+        let capabilities = Capabilities { max_parallel_jobs: 1, ..Capabilities::default() }.into();
+        let register = Command::RegisterWorker { worker: WORKER, capabilities, location: Default::default(), version };
+        let state =
+            fixtures::state(WORKER, 1, [], vec![register, Command::SetLiveness { worker: WORKER, liveness: verdict }]);
+        detector.hear(WORKER, millis, proto::Heartbeat::default());
+        let now = detector.at(millis);
+        for case in detector.verdicts.cases(&state, &detector.heartbeats, LIMIT, (now, Timestamp(millis))) {
+            if let Need::Tell(told) = detector.verdicts.judge(&detector.heartbeats, LIMIT, now, case) {
+                verdict = told;
+                changes.push((millis, told));
+            }
+        }
+    }
+    assert_eq!(changes, [(5_000, Liveness::Unhealthy), (15_000, Liveness::Online)]);
 }
 
 /// A worker rests, and dies. Returns when it is marked offline, and how many steps have judged it.
