@@ -88,6 +88,8 @@ pub(super) struct Agent {
     disk_room: DiskRoom,
     /// The jobs whose files did not fit, and when that was.
     without_room: std::collections::BTreeMap<ciro_domain::JobId, Instant>,
+    /// Until then, jobs with checkpoints get no bid.
+    cluster_too_old_until: Option<Instant>,
     heartbeat_timer: HeartbeatTimer,
     bid_hook: Option<BidHook>,
     failure_pauses: FailurePauses,
@@ -133,6 +135,7 @@ impl Agent {
             pool,
             disk_room,
             without_room: Default::default(),
+            cluster_too_old_until: None,
             currency,
             unpaid: UnpaidTime::default(),
             settings,

@@ -242,6 +242,7 @@ impl World {
         let offer = WorkerCapacity {
             secs_left: None,
             hands_back: false,
+            is_cluster_too_old: false,
             checkpoint_max: u64::MAX,
             disk: &disk,
             unpaid_clients: &[],

@@ -134,6 +134,7 @@ impl Agent {
             secs_left: secs_left.filter(|_| !owner.run_past_hours),
             hands_back: owner.hands_back_after_hours,
             checkpoint_max: self.settings.transfers.store_bytes,
+            is_cluster_too_old: self.cluster_too_old_until.is_some_and(|until| now < until),
             disk: &self.disk_room,
             unpaid_clients: &owner
                 .unpaid_limit

@@ -22,6 +22,9 @@ use crate::executor::{Attempt, Extras, InputSource, KeepWarm, Reference};
 use crate::machine::resource_pool::Wanted;
 use crate::owner::activity::Running;
 
+/// How long a worker bids for no job with checkpoints after its cluster has turned out to be below the floor.
+const OLD_CLUSTER_PAUSE: Duration = Duration::from_mins(5);
+
 /// The reason in a [`Stop`] that tells the worker to register again.
 const UNKNOWN_WORKER: &str = "unknown_worker";
 
@@ -74,10 +77,9 @@ fn item(result: Result<(), &'static str>) -> ItemReply {
 fn answer_to(agent: &mut Agent, assignment: Assignment) -> ItemReply {
     // A cluster below the floor would refuse the checkpoints, and the work would be lost.
     if assignment.save_every_secs > 0 && !assignment.takes_small_parts {
-        tracing::warn!(
-            "a job with checkpoints is refused: the operator must upgrade the cluster, and raise its feature level"
-        );
-        return wire::refused("cluster_too_old");
+        tracing::warn!("a job with checkpoints is refused: the operator must raise the cluster to feature level 8");
+        agent.cluster_too_old_until = Some(clock::instant() + OLD_CLUSTER_PAUSE);
+        return wire::refused(wire::NOT_READY);
     }
     let kept = &agent.parts.attempt_runner.executor.kept;
     let has_quick_process = wire::digest(&assignment.process_digest).is_some_and(|it| kept.has_quick_process(it));

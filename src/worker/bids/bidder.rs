@@ -101,6 +101,8 @@ pub struct WorkerCapacity<'a> {
     pub hands_back: bool,
     /// The largest checkpoint that a job may start from, in bytes.
     pub checkpoint_max: u64,
+    /// Whether the cluster has shown that it would refuse this worker's checkpoints.
+    pub is_cluster_too_old: bool,
     pub disk: &'a DiskRoom,
     /// The clients with too much [unpaid time](super::unpaid).
     pub unpaid_clients: &'a [UnpaidClient],
@@ -255,6 +257,7 @@ fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity
     let needed_secs = job.timeout_secs.min(interval.unwrap_or(u32::MAX));
     require(capacity.secs_left.is_none_or(|left| u64::from(needed_secs) <= left), Skip::PastHours)?;
     require(job.checkpoint_size <= capacity.checkpoint_max, Skip::Checkpoints)?;
+    require(job.save_every_secs == 0 || !capacity.is_cluster_too_old, Skip::ClusterTooOld)?;
     capacity.disk.check(job.disk.as_ref())?;
     require(job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)), Skip::Requirements)?;
     require(job.resources.as_ref().is_none_or(|asked| capacity.pool.could_hold(asked)), Skip::Requirements)?;

@@ -10,6 +10,7 @@ pub(crate) enum Skip {
     Requirements,
     Model,
     Checkpoints,
+    ClusterTooOld,
     Input,
     Cache,
     Disk,
@@ -76,6 +77,10 @@ impl Skip {
             Self::Checkpoints => {
                 ("checkpoints", "need checkpoints = true for their type, or a higher outputs.store_bytes")
             }
+            Self::ClusterTooOld => (
+                "cluster_too_old",
+                "have checkpoints, for which the operator must raise the cluster to feature level 8",
+            ),
             Self::Cache => {
                 ("cache", "have files which do not fit into the cache now (inputs.cache_bytes, inputs.max_bytes)")
             }

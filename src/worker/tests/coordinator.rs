@@ -14,8 +14,8 @@ use ciro_base::wire::proto::mesh::v1::coordinator_request::Body as Order;
 use ciro_base::wire::proto::mesh::v1::report::Outcome;
 use ciro_base::wire::proto::mesh::v1::worker_request::Body;
 use ciro_base::wire::proto::mesh::v1::{
-    Announcement, Assign, Assignment, Bids, CoordinatorReply, CoordinatorRequest, Heartbeat, ItemReply, OpenJob,
-    Output, PayTerms, Register, Renew, Renewal, Report, Stop, WorkerReply, WorkerRequest,
+    Announcement, Appraisal, Assign, Assignment, Bids, CoordinatorReply, CoordinatorRequest, Heartbeat, ItemReply,
+    OpenJob, Output, PayTerms, Register, Renew, Renewal, Report, Stop, WorkerReply, WorkerRequest,
 };
 use ciro_domain::{Digest, JobId, PeerId};
 use ciro_mesh::{self as mesh, Gossip, Handle, Identity, Inbox, Lane, Options, Request, Role, Topic};
@@ -259,6 +259,13 @@ impl Coordinator {
         };
         let items = self.order(worker, Order::Assign(Assign { assignments: vec![assignment] })).await;
         assert!(items[0].accepted, "{items:?}");
+    }
+
+    /// Why the worker would not bid for a job. Empty if it would.
+    pub async fn skip_code(&self, worker: PeerId, job: OpenJob) -> String {
+        let body = wire::encode(&CoordinatorRequest { body: Some(Order::Appraise(job)) });
+        let answer = self.ask(worker, Lane::Worker, body).await.expect("worker answers");
+        wire::decode::<Appraisal>(answer).expect("an appraisal").code
     }
 
     /// Sends a request on any lane.

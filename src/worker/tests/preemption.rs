@@ -196,10 +196,21 @@ async fn attempts_are_handed_back_only_when_all_are_saved() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_whose_cluster_would_refuse_its_checkpoints_does_not_start() {
+async fn a_worker_whose_cluster_would_refuse_its_checkpoints_takes_no_job_with_them() {
     let lab = Lab::start(|_| {}).await;
+    let job = OpenJob {
+        id: vec![1; 16].into(),
+        r#type: SCRIPT.to_owned(),
+        any_price: true,
+        timeout_secs: 60,
+        ..OpenJob::default()
+    };
+    let saving = OpenJob { save_every_secs: 60, ..job.clone() };
+    assert_eq!(lab.leader.skip_code(lab.worker.id, saving.clone()).await, "");
     let work = Assignment { save_every_secs: 60, ..assignment(SCRIPT, FIRST, "true", 60_000) };
-    assert_eq!(lab.leader.assign_as(lab.worker.id, work).await, [wire::refused("cluster_too_old")]);
+    assert_eq!(lab.leader.assign_as(lab.worker.id, work).await, [wire::refused(wire::NOT_READY)]);
+    assert_eq!(lab.leader.skip_code(lab.worker.id, saving).await, "cluster_too_old");
+    assert_eq!(lab.leader.skip_code(lab.worker.id, job).await, "");
     lab.worker.stop().await;
 }
 

@@ -41,6 +41,7 @@ impl Shop {
         WorkerCapacity {
             secs_left: None,
             hands_back: false,
+            is_cluster_too_old: false,
             checkpoint_max: u64::MAX,
             disk: &self.disk,
             unpaid_clients: &[],
