@@ -284,6 +284,9 @@ fn mesh(api: &Api, status: &consensus::Status) -> Component {
         others.iter().filter(|member| !api.context.mesh.is_connected(member.id) || is_dead(member.id)).collect();
     let connected = format!("{} of {} other members are connected", others.len() - missing.len(), others.len());
     if let Some(member) = missing.first() {
+        if status.too_old_member().is_some() {
+            return Component::new(Condition::Degraded, connected);
+        }
         let advice = "if it runs, open its network.p2p_port, or set network.external_addresses on it";
         return Component::new(Condition::Degraded, format!("{connected}; not {}: {advice}", member.address));
     }

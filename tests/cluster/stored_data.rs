@@ -164,6 +164,7 @@ async fn restore(names: &[&str]) {
         for node in 0..3 {
             let (code, _, why) = stored.cluster.cli_on_stopped(node, &["cluster", "restore", backup.to_str().unwrap()]);
             assert_eq!(code, Some(0), "{why}");
+            assert_eq!(why.contains("the feature level was raised"), stored.sample["level"] != FLOOR, "{why}");
         }
         stored.launch_after(secs(1));
         stored.cluster.add_worker_with(WORKER);

@@ -131,6 +131,14 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
         "members": members,
         "files": {"restored": included, "lacking": lacking},
     });
+    if backup.state.is_below_floor() {
+        say(&format!(
+            "warning: the feature level was raised from {} to {}, which changes prices and bills: see \
+             docs/reference/releases.md. The release that took the backup cannot start on this data",
+            backup.state.level(),
+            state.level()
+        ));
+    }
     if may_be_billed_again > 0 {
         say(&format!(
             "warning: deposits or credit pay for {may_be_billed_again} unfinished jobs. Those that the old cluster has finished since \

@@ -26,7 +26,7 @@ fn lines(status: &StatusBody) -> Vec<(&'static str, String)> {
         ("Node", status.node_id.clone()),
         ("Program", format!("version {}, environment {}", status.version, status.environment)),
         ("Role", role(status)),
-        ("Serves", if status.ready { "yes" } else { "not yet" }.to_owned()),
+        ("Serves", if status.ready { "yes" } else { "not yet: `health` says why" }.to_owned()),
         ("Up", format!("for {}, since {}", duration(status.uptime_secs), status.started_at)),
         ("Log", log(status.applied_index, status.committed_index, &status.state_hash)),
         ("Jobs", format!("{}; {} submitted in all", counts(&status.jobs), status.jobs_submitted_total)),
