@@ -83,7 +83,9 @@ fn a_restore_recovers_the_whole_state() {
     assert_eq!(bytes(&reread(&old)), bytes(&old), "a snapshot restores the same state");
 
     let new = restored(&old);
-    let (before, after) = (sections(&old), sections(&new));
+    let mut noted = reread(&old);
+    noted.book_restore();
+    let (before, after) = (sections(&noted), sections(&new));
     assert_eq!(before.keys().collect::<Vec<_>>(), after.keys().collect::<Vec<_>>());
     for (section, bytes) in &before {
         // Jobs (section 3) differ in their attempt numbers, which are checked below.

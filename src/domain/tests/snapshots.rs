@@ -83,7 +83,7 @@ fn a_snapshot_of_another_version_is_refused_with_its_number() {
     let mut written = bytes(&populated());
     written[11] = 99;
     let error = read(&written).unwrap_err();
-    assert_eq!(error.to_string(), "snapshot has format 99, this build reads 18");
+    assert_eq!(error.to_string(), "snapshot has format 99, this build reads 19");
 }
 
 #[test]

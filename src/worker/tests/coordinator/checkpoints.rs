@@ -77,7 +77,8 @@ pub(super) async fn answer(mesh: &Handle, worker: PeerId, body: Bytes, state: &M
         SaveTemper::Failing => "failed",
         SaveTemper::Refusing => "refused",
     };
-    wire::encode(&FileReply { code: code.to_owned(), ..FileReply::default() })
+    // A worker sends the detail back as the cause of a failed save, so it must not be empty.
+    wire::encode(&FileReply { code: code.to_owned(), detail: format!("the test says {code}"), ..FileReply::default() })
 }
 
 async fn fetch(mesh: &Handle, worker: PeerId, range: &FetchRange) -> Bytes {
