@@ -90,6 +90,8 @@ case ${1:-} in
     PATH=$PATH:/usr/sbin need_tools git nginx ssh:openssh-client
     use_tools
     use_programs
+    # As after an installation. Without that, each of the tests' many processes would compile the package again.
+    python -m compileall -q "$SDK/src"
     (cd "$SDK" && pytest -p no:cacheprovider "${@:2}")
     [ "${2:-}" = -k ] || "$ROOT/examples/pipeline/run.sh" "$ROOT/run/pipeline"
     ;;
