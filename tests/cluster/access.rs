@@ -193,6 +193,7 @@ async fn a_trial_of_required_tokens_ends_by_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_follower_that_wakes_can_not_write_for_a_revoked_token"]
 async fn a_cluster_whose_leader_dies_at_its_first_entry_is_never_open() {
     for moment in [0, 20] {
         let mut cluster = Cluster::prepare_with_tokens(3).await;

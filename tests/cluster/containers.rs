@@ -211,6 +211,7 @@ async fn a_job_that_uses_up_the_memory_of_its_container_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_node_whose_data_was_wiped_is_refused_under_its_old_key"]
 async fn a_copy_of_a_running_node_is_reported_and_changes_no_job() {
     const COPY: usize = 3;
     let mut cluster = Cluster::start_with_spares(3, 1, 1).await;

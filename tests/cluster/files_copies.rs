@@ -26,6 +26,7 @@ async fn assert_readable(cluster: &Cluster, node: usize, file: &[u8]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside the_only_voter_is_replaced_only_when_its_successor_has_the_files"]
 async fn all_nodes_are_replaced_on_a_slow_link_by_waiting_only_until_each_is_ready() {
     let mut cluster = Cluster::start_far_apart(Links::with_bandwidth(1_000_000)).await;
     let files = [stored_on_all(&cluster, 1_500_000).await, stored_on_all(&cluster, 1_500_000).await];
@@ -112,6 +113,7 @@ fn restore(cluster: &mut Cluster, backup: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside the_only_voter_is_replaced_only_when_its_successor_has_the_files"]
 async fn lost_files_that_are_put_back_on_one_node_are_copied_before_that_node_is_removed() {
     let mut cluster = Cluster::start(3, 0).await;
     let file = stored_on_all(&cluster, 3 * BLOCK).await;
@@ -160,6 +162,7 @@ async fn a_backup_with_files_restores_them_but_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside the_only_voter_is_replaced_only_when_its_successor_has_the_files"]
 async fn a_dead_member_that_may_have_the_last_copy_is_removed_only_by_force() {
     let mut cluster = Cluster::start(3, 0).await;
     let file = stored_on_all(&cluster, BLOCK).await;

@@ -62,6 +62,7 @@ async fn the_only_voter_is_replaced_only_when_its_successor_has_the_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside acknowledged_files_and_outputs_survive_kills"]
 async fn a_job_runs_again_if_its_worker_goes_before_the_output_is_copied() {
     let mut cluster =
         Cluster::start_far_apart(Links::with_round_trips(&[0, 1, 2].map(|node| (Worker(0), Node(node), 400)))).await;

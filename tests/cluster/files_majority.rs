@@ -88,6 +88,7 @@ async fn ninety_six_faults_during_copies_lose_no_file() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside each_node_is_killed_filled_damaged_and_slowed_during_a_copy"]
 async fn the_next_stage_goes_to_the_worker_that_has_its_input_and_is_downloaded_only_if_that_is_damaged() {
     let mut cluster = Cluster::start(3, 0).await;
     (0..3).for_each(|_| _ = cluster.add_worker_with(TYPES));

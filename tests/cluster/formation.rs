@@ -96,6 +96,7 @@ async fn a_worker_that_came_before_the_last_founder_is_soon_registered_with_all_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside nodes_with_one_secret_wait_for_each_other_and_later_ones_join"]
 async fn two_machines_that_are_replaced_one_after_the_other_take_the_places_of_their_voters() {
     let mut cluster = Cluster::not_started(3).await;
     (0..3).for_each(|node| launch(&mut cluster, node, SECRET));

@@ -113,6 +113,7 @@ fn machine(state: &str, programs: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside fifty_jobs_share_no_card_although_leaders_are_killed"]
 async fn only_a_whole_working_and_free_gpu_with_a_fitting_driver_is_sold() {
     let mut cluster = Cluster::start(1, 0).await;
     let (healthy, desktop) = ("P8, Disabled, None", "GPU-a, /usr/bin/kwin_wayland, 25");

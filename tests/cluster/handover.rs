@@ -75,6 +75,7 @@ async fn no_write_fails_during_a_rolling_restart() {
 
 /// A bug of another system, etcd #15247: a leader with a slow disk revoked every lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside no_write_fails_during_a_rolling_restart"]
 async fn a_leader_with_a_slow_disk_gives_leadership_away_and_keeps_leases() {
     let [min, max] = LONG_ELECTION_TIMEOUTS;
     let limits = [

@@ -215,6 +215,7 @@ async fn one_line_gives_a_worker_and_a_login_that_outlive_the_inviting_node_unti
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_client_learns_the_limits_and_prices_of_a_worker_as_soon_as_it_has_joined"]
 async fn a_line_that_does_not_work_says_why_and_changes_nothing() {
     let (cluster, other, ben) = (Cluster::closed(1).await, Cluster::closed(1).await, Person::new());
     let (line, expired) = (cluster.invite_person(&["ben"]), cluster.invite_person(&["eva", "--expires", "1s"]));

@@ -11,6 +11,7 @@ const JOBS: &str = "select count(*) from ciro.jobs";
 const URL: &str = "CIRO__DATABASE_URL";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside every_end_is_written_once_although_leaders_and_connections_die"]
 async fn jobs_wait_on_disk_for_the_database_and_beyond_the_backlog_are_counted_as_lost() {
     let postgres = Postgres::start(&[]);
     let mut cluster = postgres.cluster(1, &SHORT_RETENTION).await;
@@ -177,6 +178,7 @@ async fn a_restored_cluster_takes_the_history_over_and_another_cluster_gets_noth
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_certificate_of_version_1_and_pgpassword_work_as_with_psql"]
 async fn only_a_database_with_the_right_certificate_gets_the_password() {
     let postgres = Postgres::start(&["--tls"]);
     let file = |name: &str| postgres.dir.join(name).display().to_string();

@@ -33,6 +33,7 @@ async fn a_follower_without_a_majority_serves_marked_stale_reads() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_leader_without_a_majority_serves_marked_stale_reads"]
 async fn the_last_node_names_no_leader_and_counts_the_dead_voters() {
     let mut cluster = Cluster::start(3, 0).await;
     let (leader, alone) = (cluster.leader().await, cluster.follower().await);

@@ -181,6 +181,7 @@ async fn an_award_can_be_verified_on_any_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_job_submitted_on_a_follower_is_read_everywhere"]
 async fn a_job_that_one_node_has_just_accepted_is_known_on_every_other() {
     let cluster = Cluster::start(3, 0).await;
     for turn in 0..1_000 {

@@ -37,6 +37,7 @@ pub async fn large_result(cluster: &Cluster, node: usize, mebibytes: u64) -> (St
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside one_command_runs_a_job_on_a_large_file_whose_output_outlives_its_worker"]
 async fn every_node_serves_a_large_output_also_after_its_worker_restarted() {
     let mut cluster = Cluster::start_with(3, 1, &[SMALL_FILES]).await;
     let (id, result) = large_result(&cluster, 0, 8).await;

@@ -32,6 +32,7 @@ async fn slow_disks_delay_answers_and_revoke_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside slow_disks_delay_answers_and_revoke_no_lease"]
 async fn a_cluster_on_slow_disks_forms_and_changes_its_leader() {
     let mut cluster = Cluster::start_on_slow_disks(3, 1, SYNC / 2).await;
     let ticket = cluster.client.submit(0, &cluster.client.mark(0.0)).await;

@@ -56,6 +56,7 @@ async fn a_long_job_keeps_its_turn_among_short_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_crash_within_a_batch_repeats_no_job_that_has_one_attempt"]
 async fn a_worker_that_is_killed_with_waiting_jobs_loses_none_and_is_not_banned() {
     let mut cluster = start().await;
     let (mut ids, worker) = until_jobs_wait(&cluster).await;

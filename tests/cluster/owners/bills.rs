@@ -39,6 +39,7 @@ async fn a_completed_job_pays_its_time_unless_the_worker_has_an_earlier_configur
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_broken_worker_beside_a_busy_one_costs_no_job_and_pauses_itself"]
 async fn a_broken_worker_fails_no_metered_job_earns_nothing_and_learns_why() {
     let mut cluster = Cluster::start(1, 0).await;
     let broken = cluster.strangers(1, &by_the_hour(1, "exit 1")).await.remove(0);
@@ -79,6 +80,7 @@ async fn a_job_waits_for_a_busy_worker_rather_than_pay_a_hundred_times_as_much()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_disconnected_worker_continues_its_job_if_no_other_took_it"]
 async fn a_run_whose_deadline_passes_in_an_outage_pays_only_for_the_time_before_it() {
     let mut cluster = Cluster::start(1, 0).await;
     cluster.trusted(1, &by_the_hour(1, "sleep 600")).await;

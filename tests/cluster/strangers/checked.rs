@@ -96,6 +96,7 @@ async fn a_held_output_reaches_its_judge_and_nobody_else() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_batch_is_right_despite_a_cheat_and_killed_leaders"]
 async fn a_time_in_the_output_stops_its_batch_before_a_stranger_has_worked_and_no_other_batch() {
     let mut cluster = Cluster::start(1, 0).await;
     cluster.trusted(1, &config(10, "sleep 0.02; cat; [ -z \"$CIRO_JOB_NAME\" ] || date +%N")).await;
@@ -117,6 +118,7 @@ async fn a_time_in_the_output_stops_its_batch_before_a_stranger_has_worked_and_n
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_batch_is_right_despite_a_cheat_and_killed_leaders"]
 async fn a_stranger_with_other_digits_loses_one_run_and_is_told_and_may_refuse_checked_jobs() {
     let mut cluster = Cluster::start(1, 0).await;
     let trusted = cluster.trusted(1, &config(10, "sleep 0.05; echo 0.3")).await.remove(0);

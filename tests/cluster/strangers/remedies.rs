@@ -3,6 +3,7 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside secrets_go_only_to_trusted_named_or_admitted_workers"]
 async fn a_block_outlasts_leaving_and_the_junk_runs_again_elsewhere() {
     let mut cluster = Cluster::start(1, 0).await;
     let (number, cheat) = cluster.leaving_worker(&config(1, JUNK)).await;

@@ -6,6 +6,7 @@ use super::*;
 const SLOW: &str = "sleep 0.1; cat";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_wrong_result_is_outvoted_and_the_receipt_shows_it"]
 async fn new_keys_make_no_majority_and_a_split_gets_another_run() {
     let mut cluster = Cluster::start(1, 0).await;
     let honest = cluster.proven(3, &config(10, SLOW)).await;
@@ -49,6 +50,7 @@ async fn a_client_with_a_short_timeout_takes_no_worker_off_the_market() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "scripts/test.sh --all: beside a_client_with_a_short_timeout_takes_no_worker_off_the_market"]
 async fn a_new_key_that_ends_nothing_gets_two_jobs_and_no_last_attempt() {
     let mut cluster = Cluster::start(1, 0).await;
     cluster.proven(2, &config(10, SLOW)).await;
