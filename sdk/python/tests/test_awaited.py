@@ -184,6 +184,7 @@ def test_a_short_call_has_no_start_in_the_log_unless_something_depends_on_it(dev
     long.cancel()
 
 
+@pytest.mark.long
 def test_calls_with_different_arrays_share_a_process_and_each_array_stays_one_object(ciro):
     def look(one, same):
         return os.getpid(), one is same, one.flags.writeable, float(one.sum())
@@ -196,6 +197,7 @@ def test_calls_with_different_arrays_share_a_process_and_each_array_stays_one_ob
     assert again[1:] == first[0][1:]
 
 
+@pytest.mark.long
 def test_calls_with_different_large_values_do_not_share_the_limits_of_one_job(ciro):
     texts = [f"{number} " + "text " * 400_000 for number in range(10)]
     with ciro.executor() as pool:

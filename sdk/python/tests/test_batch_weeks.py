@@ -53,6 +53,7 @@ def check(devnet, seeds):
     assert all(counts[what] for what in ["jobs used again", "interruptions", "refusals", "whole results"]), counts
 
 
+@pytest.mark.long
 def test_drawn_weeks_give_the_outputs_of_a_new_batch_or_the_cause(devnet):
     check(devnet, range(1, 6))
 

@@ -137,6 +137,7 @@ def test_a_stage_that_only_waits_for_another_is_outdated_whenever_an_update_woul
     assert "1 of 1 input will run" in cli(*update, "later", "--tag", second, "--after", first).stderr
 
 
+@pytest.mark.long
 def test_a_parent_that_is_retried_outdates_all_that_ran_without_it_also_from_the_archive(tmp_path):
     gate, settings = tmp_path / "go", {"CIRO__JOBS__HOT": "16"}
     write({"a/late": f"test -e {gate}", "b/look": f"ls {gate} || echo missing"})
@@ -162,6 +163,7 @@ def test_a_parent_that_is_retried_outdates_all_that_ran_without_it_also_from_the
     assert contents("out") == {"look": f"{gate}\n"}
 
 
+@pytest.mark.long
 def test_a_retried_parent_revives_only_the_child_that_is_a_member(cli, tmp_path):
     first, second, gate = f"{tmp_path.name}-1", f"{tmp_path.name}-2", tmp_path / "go"
     update = ["job", "submit", "--update", "--wait", "--exit-is-final"]
@@ -201,6 +203,7 @@ def test_a_name_means_the_current_member_and_a_batch_is_not_made_from_itself(cli
     assert "from its own results" in cli(*update, "--input-of", tmp_path.name, code=2).stderr
 
 
+@pytest.mark.long
 def test_an_interrupted_update_is_finished_by_the_same_command(cli, devnet, tmp_path):
     tag = tmp_path.name
     submit = ["job", "submit", "--type", "nobody_has_this", "in", "--tag", tag, "--update"]

@@ -45,6 +45,7 @@ def test_what_a_program_saves_when_it_is_cancelled_starts_another_job(script):
     assert (continued.result().extract("result") / "state").read_text() == "last\nmore\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("handler", "expected"),
     [

@@ -50,6 +50,7 @@ def run(python, devnet, directory, *arguments):
     return done.stdout.splitlines()[-1]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "client", [pytest.param([sys.executable], id="linux"), pytest.param(WINDOWS, id="windows", marks=windows)]
 )

@@ -27,6 +27,7 @@ def jobs_of(cli, tag, state="all"):
     return json.loads(cli("--json", "job", "list", "--tag", tag, "--state", state, "--limit", "1000").stdout)["jobs"]
 
 
+@pytest.mark.long
 def test_short_calls_travel_together_and_each_future_gets_its_own_outcome(ciro, cli, tmp_path):
     with ciro.executor(4, tags=[tmp_path.name]) as pool:
         futures = [pool.submit(divmod, 7, number) for number in range(1000)]

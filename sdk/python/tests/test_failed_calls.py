@@ -40,6 +40,7 @@ def test_the_log_has_the_traceback_without_secrets_and_python_does_not_print_it(
     assert list(good.job.logs()) == ["reading good"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keep_warm", [0, 30])
 def test_the_log_names_a_call_that_has_crashed_and_those_that_were_too_late(ciro, keep_warm):
     def work(step):

@@ -104,6 +104,7 @@ def restored(server, backup):
     return new
 
 
+@pytest.mark.long
 def test_clients_and_workers_continue_with_added_servers_when_the_first_is_off(server, monkeypatch, tmp_path):
     first = server("first").start()
     line, other_line = first("invite", "ben"), first("invite", "eva")
@@ -137,6 +138,7 @@ def test_clients_and_workers_continue_with_added_servers_when_the_first_is_off(s
     assert not list(Path("config/ciro-coordinator").iterdir())
 
 
+@pytest.mark.long
 def test_one_command_moves_the_login_and_the_running_worker_to_a_restored_cluster(server):
     old = server("old").start()
     line = old("invite", "ben")
@@ -177,6 +179,7 @@ def test_one_command_moves_the_login_and_the_running_worker_to_a_restored_cluste
     cli(*command)
 
 
+@pytest.mark.long
 def test_a_node_at_a_new_address_is_recognised_by_its_peer_id(server):
     node = server("node").start()
     line = node("invite", "ben")
@@ -207,6 +210,7 @@ def test_a_node_at_a_new_address_is_recognised_by_its_peer_id(server):
     assert waiting.wait() == 0
 
 
+@pytest.mark.long
 def test_a_copied_machine_is_warned_and_the_loser_of_a_line_keeps_no_worker(server, tmp_path):
     node = server("node").start()
     line = node("invite", "ben")

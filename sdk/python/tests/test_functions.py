@@ -238,6 +238,7 @@ def test_dependencies_are_those_of_the_workers_platform_and_need_wheels(tmp_path
         bundle.prepare(["app"], "aarch64")
 
 
+@pytest.mark.long
 def test_a_map_outlives_its_leader_and_a_worker_and_stays_within_its_budget(tmp_path, monkeypatch, cli):
     monkeypatch.setenv("CIRO_WORKER__PRICE__DEFAULT", "10")
     with running(tmp_path / "net", 3) as devnet, Client(devnet.urls()) as ciro:

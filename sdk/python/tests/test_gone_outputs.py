@@ -62,6 +62,7 @@ class Pipeline:
         until(lambda: f"({code})" in self.run("job", "result", job_id, code=None).stderr)
 
 
+@pytest.mark.long
 def test_only_the_work_whose_output_is_gone_runs_again(tmp_path):
     with running(tmp_path / "net", 1) as devnet, Client(devnet.urls()) as ciro:
         pipeline = Pipeline(devnet)

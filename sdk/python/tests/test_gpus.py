@@ -53,6 +53,7 @@ def gpu_worker(devnet, cuda, capability="8.9"):
             process.terminate()
 
 
+@pytest.mark.long
 def test_a_client_with_the_cpu_build_sends_cuda_to_the_worker_whose_driver_fits(devnet, ciro):
     install_here(publish_torch("elsewhere", "2+cpu", None))
     publish_torch("public", "2", "13.0")
@@ -82,6 +83,7 @@ def test_a_pinned_variant_wins_and_a_cpu_build_is_never_sent_in_silence(caplog):
     assert sent("torch==2+cpu")["cuda"] == "" and "because it is pinned" in caplog.text
 
 
+@pytest.mark.long
 def test_a_build_waits_for_a_gpu_for_which_it_has_kernels(devnet, ciro):
     publish_torch("public", "2.9.0+cu128", "12.8")
     capability = ciro.function(packages=["torch==2.9.0+cu128"], resources={"gpus": 1})(lambda: os.environ["CAPABILITY"])
@@ -141,6 +143,7 @@ except ciro.ApiError as error:
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("resources", [{"gpus": 1}, {"min_cuda": "12.8"}])
 def test_a_keyed_map_continues_with_the_limit_that_it_was_submitted_with(devnet, last_release, resources):  # noqa: F811
     publish_torch("public", "2.9.0+cu128", "12.8")

@@ -201,6 +201,7 @@ def test_an_executor_in_with_does_not_say_that_its_cancelled_jobs_continue(ciro,
     assert "continue" not in caplog.text
 
 
+@pytest.mark.long
 def test_a_notebook_that_is_interrupted_and_restarted_gets_all_results_and_runs_no_call_twice(python, monkeypatch):
     install = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable]
     subprocess.run([*install, "--target", "jupyter", "ipykernel==7.4.0"], check=True)

@@ -103,6 +103,7 @@ def test_errors_reach_the_client_once_and_harm_no_worker(devnet, client, ciro, s
         assert list(server.asked.values()) == [1, 1] and shown(devnet, id)["reputation"] == 500
 
 
+@pytest.mark.long
 def test_a_worker_is_ready_only_while_its_server_is_healthy_and_takes_its_key(devnet, client, server):
     def until_unavailable(why):
         until(lambda: why in json.dumps(shown(devnet, id)["unavailable"]))
@@ -158,6 +159,7 @@ def test_a_request_that_can_never_be_paid_is_refused_at_once_with_its_remedy(dev
         assert chat(client, "hello", max_tokens=10).choices
 
 
+@pytest.mark.long
 def test_the_url_of_a_video_is_refused_before_it_runs_if_tokens_are_paid(devnet, client, server):
     server.usage = {"prompt_tokens": 30_000, "completion_tokens": 1}
     video = [{"type": "video_url", "video_url": {"url": "http://127.0.0.1/clip.mp4"}}]
@@ -241,6 +243,7 @@ def test_a_closed_stream_pays_for_what_was_delivered_also_through_the_log(devnet
         assert (unread.wait(), unread.info()["owed"], log_of(unread)) == ("cancelled", "0", b"")
 
 
+@pytest.mark.long
 def test_an_hourly_price_has_a_share_of_the_gpu_and_a_request_can_limit_its_wait(devnet, client, ciro, server):
     hourly = "[price]\nper_gpu_hour = 72000000\ncharge_time_used = true\n[worker]\nmax_parallel_jobs = 2"
     with worker(devnet, server.url, more=hourly):
@@ -254,6 +257,7 @@ def test_an_hourly_price_has_a_share_of_the_gpu_and_a_request_can_limit_its_wait
         assert (job["price"], int(job["owed"])) == ("6000000", 10 * job["used_ms"])
 
 
+@pytest.mark.long
 def test_a_delivered_answer_is_spare_at_once(devnet, server):
     client, own = client_of(devnet, "--client", os.urandom(4).hex())
 
@@ -282,6 +286,7 @@ def test_only_listed_pages_may_use_the_models(devnet):
     assert not preflight(PAGE, "/jobs") and not preflight("https://other.example.org", "/v1/responses")
 
 
+@pytest.mark.long
 def test_streams_outlast_a_rolling_restart_and_a_cut_one_pays_only_for_its_time(devnet, ciro, server):
     def is_stopping():
         try:

@@ -46,6 +46,7 @@ def test_a_large_file_goes_up_and_down(nginx, cli, size):
     assert Path("out").read_bytes() == second
 
 
+@pytest.mark.long
 def test_a_map_has_the_same_jobs_with_and_without_the_proxy(nginx, ciro, cli):
     inputs = [os.urandom(100_000) for _ in range(20)]
     with Client(nginx) as client:

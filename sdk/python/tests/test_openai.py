@@ -208,12 +208,14 @@ def test_200_streams_at_once_cause_no_election_and_keep_no_memory(client, server
     assert term() == before and sizes[-1] - sizes[3] < 30
 
 
+@pytest.mark.long
 def test_streams_on_a_follower_outlive_the_leader(client, server, devnet):
     hold_streams(client, server, 20, lambda: devnet("kill-leader"))
     assert list(server.asked.values()) == [1] * 20
     devnet("resume")
 
 
+@pytest.mark.long
 def test_a_lost_worker_ends_its_stream_with_an_error_and_is_not_paid(client, devnet, ciro):
     with chat(client, "one !wait two", stream=True) as stream:
         job = job_of(ciro, stream)

@@ -79,6 +79,7 @@ def test_each_bad_line_is_named_before_anything_is_submitted(devnet, cli):
     assert json.loads(cli("--json", "job", "list", "--state", "all").stdout)["jobs"] == json.loads(before)["jobs"]
 
 
+@pytest.mark.long
 def test_another_run_repeats_only_the_lines_that_have_changed_or_failed(devnet, server):
     kept = [line("a", "café"), line("equal", "café"), line("refused", "!400")]
     first = answers(devnet, [*kept, line("edited", "old")])
@@ -108,6 +109,7 @@ def test_failed_lines_are_counted_on_standard_error(devnet):
     assert run(devnet, [line("fine", "x")]).stderr == ""
 
 
+@pytest.mark.long
 def test_a_model_that_no_worker_has_is_named(devnet):
     with subprocess.Popen(**command_for(devnet, [line("a", "x", model="tinny")]), stderr=subprocess.PIPE) as process:
         try:
@@ -116,6 +118,7 @@ def test_a_model_that_no_worker_has_is_named(devnet):
             process.kill()
 
 
+@pytest.mark.long
 def test_a_line_whose_job_was_removed_is_answered_again(server, tmp_path):
     def is_removed(job):
         client.map("noop", [b""] * 50).wait()

@@ -82,6 +82,7 @@ for it in "ab": Path("in", it).write_text(it)
 """
 
 
+@pytest.mark.long
 def test_failures_that_nobody_reads_get_one_warning_whose_fix_works(program):
     out, said = program(f"{UPPER}with client.executor(shared={{'in': Path('in')}}) as pool: pool.map(up, 'ab')")
     assert (out, said.count("2 calls have failed")) == ("", 1) and "writes=" in said
@@ -125,6 +126,7 @@ def row(number):
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("keep_warm", [0, 60])
 def test_the_standard_error_of_a_function_stays_apart_from_its_output(program, keep_warm):
     said = program(f"{TABLE}for it in [1, 2]: client.function(keep_warm={keep_warm})(row).remote(it)")
@@ -171,12 +173,14 @@ for number, (function, items) in enumerate([own, (client.function(operator.metho
 """
 
 
+@pytest.mark.long
 def test_a_keyed_map_continues_from_a_copy_of_its_script(program):
     Path("copy").mkdir()
     first, _ = program(KEYED)
     assert " [3] 3\n" in first and program(KEYED, path="copy/other.py") == (first, "")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("last_release", ["824fbcfa"], indirect=True)
 def test_a_keyed_map_whose_pickles_have_the_path_of_the_script_continues(program, last_release):  # noqa: F811
     first, _ = program(KEYED, PYTHONPATH=last_release)

@@ -59,6 +59,7 @@ def refusal(status, code):
     return lambda _: b"HTTP/1.1 %d No\r\nconnection: close\r\ncontent-length: %d\r\n\r\n%s" % (status, len(body), body)
 
 
+@pytest.mark.long
 def test_futures_outlast_an_outage_and_each_call_is_one_job(link, cli, tmp_path, caplog):
     def cut_at_acceptance(data):
         return link.cut() if b'"status":201' in data else data

@@ -46,6 +46,7 @@ def all_methods(pool, numbers):
     return [*map(outcome_of, steps), called]
 
 
+@pytest.mark.long
 def test_each_method_gives_what_a_pool_of_python_gives(ciro, caplog):
     print("seed", seed := random.getrandbits(32))
     drawn = random.Random(seed).choices(range(1, 9), k=20)
@@ -73,6 +74,7 @@ with ciro.Client().pool(maxtasksperchild=1) as pool:
 """
 
 
+@pytest.mark.long
 def test_an_initializer_runs_once_in_each_process(python):
     Path("main.py").write_text(INITIALIZED)
     assert python("main.py", stderr=subprocess.STDOUT) == "hello a 1 0\n1 1 1\n"

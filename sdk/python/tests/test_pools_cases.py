@@ -139,6 +139,7 @@ def test_forged_notes_cause_only_few_listings_and_no_control_characters(caplog, 
     assert len(listed) < 20 and "a/b/c/d" not in caplog.text and "\x1b" not in caplog.text
 
 
+@pytest.mark.long
 def test_what_cannot_travel_is_refused_by_its_name(ciro, script):
     out, lock = numpy.memmap("out", float, "w+", shape=100_000), threading.Lock()
     call = ciro.function(abs).submit(1)
@@ -379,6 +380,7 @@ client.function(lambda: (len(Plugin.__subclasses__()), globals().get("SCALE"), s
     assert all(word in said for word in ["Extra does not go", "SCALE in globals()", "sys.argv"])
 
 
+@pytest.mark.long
 def test_a_result_is_equal_or_names_what_it_has_lost(script):
     said = script("""
 import collections, dataclasses, datetime, threading, zoneinfo, pandas
@@ -522,6 +524,7 @@ def test_a_file_that_a_single_call_leaves_open_is_whole(ciro):
     assert Path("out/log").read_text() == "row"
 
 
+@pytest.mark.long
 def test_a_job_may_write_more_than_ten_thousand_files(ciro):
     ciro.function(writes=["out"])(lambda: [Path(f"out/{it}").touch() for it in range(10_001)]).remote()
     assert len(os.listdir("out")) == 10_001

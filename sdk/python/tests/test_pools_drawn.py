@@ -42,6 +42,7 @@ def fault_of(drawn, outcome):
     return None if is_named or outcome["remote"] == outcome["local"] else "differs in silence"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(5))
 def test_no_drawn_sequence_differs_in_silence(devnet, seed):
     run(devnet, seed, 4)

@@ -190,6 +190,7 @@ def run():
     assert "_version.py is sent although git ignores it" in printed
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("function")
 def test_cached_loaders_methods_and_process_pools_work(python):
     write(
@@ -235,6 +236,7 @@ print(tag.remote("<a/>"))
     assert python("script.py") == "a\n"
 
 
+@pytest.mark.long
 def test_workers_that_allow_it_download_a_file_once_for_each_url(server, tmp_path, monkeypatch, ciro):
     Path("www/a").write_bytes(b"data")
     Path("www/b").write_bytes(b"else")
@@ -303,6 +305,7 @@ def test_an_error_names_the_users_file_and_line_or_a_fix_that_works(server, monk
             sent(".")
 
 
+@pytest.mark.long
 def test_extras_conflicts_and_workspaces_of_uv_are_sent(server):
     def project(directory, text):
         Path(directory).mkdir(exist_ok=True)

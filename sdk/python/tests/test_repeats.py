@@ -60,6 +60,7 @@ def ran():
     return "".join(names)
 
 
+@pytest.mark.long
 def test_a_new_process_runs_only_the_failed_calls_after_a_file_was_repaired(ciro, script, key):
     assert script("len(read.map(files, KEY).table())") == "5" and ran() == "abcde"
     Path("in/b").write_text("2")

@@ -36,6 +36,7 @@ class Score:
     value: float
 
 
+@pytest.mark.long
 def test_tables_dates_sets_and_dataclasses_come_back(function):
     echo = function(packages=["pandas"])(lambda value: value)
     noon = datetime.datetime(2026, 7, 1, 12, tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))
@@ -109,6 +110,7 @@ def test_a_crash_costs_only_its_own_call(function):
         list(decode.map([-1] * 9, batch=9))
 
 
+@pytest.mark.long
 def test_a_timeout_keeps_the_finished_calls_unless_results_are_compared(ciro):
     nap = ciro.function(timeout_secs=8, retry={"max_attempts": 1})(lambda seconds: time.sleep(seconds) or seconds)
     compared = nap.with_options(redundancy=2).map([0, 600], batch=2)
@@ -146,6 +148,7 @@ print(calls.jobs[0].id, *calls.results(return_exceptions=True))
 """
 
 
+@pytest.mark.long
 def test_a_map_is_found_after_an_edit_around_its_function_and_without_it(ciro, python):
     script = SCRIPT.replace("KEY", repr(key := uuid.uuid4().hex))
     Path("night.py").write_text(script)

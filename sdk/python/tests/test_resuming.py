@@ -159,6 +159,7 @@ def test_what_a_handler_saves_is_kept_although_it_exits_with_130(ciro, worker):
     job.result(120)
 
 
+@pytest.mark.long
 def test_a_broken_worker_between_two_good_ones_costs_no_saved_step(devnet, ciro, cli, tmp_path):
     with started(devnet, tmp_path / "first"):
         job = submit(ciro, COUNTER.format(end=tmp_path / "end"), retry={"max_attempts": 1})
@@ -231,6 +232,7 @@ def check_final_outputs(job, cli, tmp_path):
     subprocess.run(["sha256sum", "--check", "--quiet", tmp_path / "sums"], cwd="all", check=True)
 
 
+@pytest.mark.long
 def test_a_large_checkpoint_travels_in_parts_and_has_what_the_result_lacks(devnet, ciro, worker, cli, tmp_path):
     job, _ = six_files(devnet, ciro, worker, tmp_path, 700_000)
     check_final_outputs(job, cli, tmp_path)
@@ -333,6 +335,7 @@ def test_the_owner_is_told_if_a_job_is_handed_back_without_its_checkpoint(ciro, 
     assert paused.returncode == 1 and "the last checkpoint of 1 job was not stored" in paused.stderr
 
 
+@pytest.mark.long
 def test_a_job_that_is_resumed_right_after_its_cancel_has_its_last_steps(cli, ciro, worker, tmp_path):
     script = f"[ ! -e $2/log ] || exit 0; echo step >$2/log; touch {tmp_path}/ran; exec sleep 60"
     job = submit(ciro, script, save_every=600)

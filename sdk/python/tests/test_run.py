@@ -83,6 +83,7 @@ def test_an_error_gives_its_exit_code_and_its_files_and_the_next_run_continues_w
     assert user("logs").stdout == "trained"
 
 
+@pytest.mark.long
 def test_a_continued_run_finds_no_directory_of_earlier_data_and_is_warned_if_it_has_less(user):
     user.write({"data/cat/1": "a", "data/dog/1": "b" * 2000})
     user.run("sh", "-c", "ls data >classes")
@@ -92,6 +93,7 @@ def test_a_continued_run_finds_no_directory_of_earlier_data_and_is_warned_if_it_
     assert "had more data" in user.run("--from", user.name, "--exclude", "data", "test", "!", "-e", "data").stderr
 
 
+@pytest.mark.long
 def test_a_sweep_is_cancelled_and_fetched_by_one_command_each(user):
     user.write({"train.py": ""})
     names = [user.run("--detach", "sleep", "600").stdout.strip() for _ in range(2)]
@@ -101,6 +103,7 @@ def test_a_sweep_is_cancelled_and_fetched_by_one_command_each(user):
     assert user("fetch", *names).stderr.count("was cancelled") == 2
 
 
+@pytest.mark.long
 def test_files_keep_the_order_of_their_times_and_an_edit_is_newer_than_an_earlier_run(user):
     user.write({"target": "AAAA", "source": "BBBB", "other": "CCCC"})
     for name, seconds in [("target", 1000), ("source", 2000), ("other", 2000)]:
@@ -135,6 +138,7 @@ def test_a_timeout_waits_for_a_sweep_that_logs_to_files_and_ends_a_loop_that_goe
     assert user.fetched() == {"a": "whole"} and "may not have saved: bash, python" in said
 
 
+@pytest.mark.long
 def test_what_a_run_lacks_without_an_error_is_named_and_pip_is_there(user):
     user.write({"a.py": "import os; os.getenv('SEED'), os.environ['RATE'], os.environ['HOME'], os.getenv('UNSET')"})
     done = user.run("RATE=1", "sh", "-c", r"pip -V; printf '\0'", SEED="7", RATE="2")
@@ -186,6 +190,7 @@ def test_a_terminal_gets_colours_and_progress_bars_and_no_other_escape(user):
     assert "\n91 \x1b[31mred2J\r50%\x1b[K\x1b[0m\nciro: " in shown
 
 
+@pytest.mark.long
 def test_a_second_run_sends_only_its_code_and_an_upload_survives_breaks(user):
     data = {f"data/{number}": os.urandom(100_000) for number in range(50)}
     user.write({**data, "data/large": os.urandom(5 << 20), "train.py": "print(1)"})

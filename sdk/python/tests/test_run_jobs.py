@@ -147,6 +147,7 @@ def save_again_and_again(devnet, ciro, tmp_path, sizes, step, saves):
     return job, sent_bytes(devnet) - before
 
 
+@pytest.mark.long
 def test_a_save_sends_only_the_large_files_that_have_changed(devnet, ciro, tmp_path):
     job, sent = save_again_and_again(devnet, ciro, tmp_path, [4 * MIB, 2 * MIB], 20_000, saves=2)
     assert 6 * MIB < sent < 6.2 * MIB

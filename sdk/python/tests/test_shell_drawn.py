@@ -74,6 +74,7 @@ def check(devnet, seeds, count, whole_tree):
     assert counts["equal"] * 3 >= len(trials) * 2, f"too many lines are refused: {counts}"
 
 
+@pytest.mark.long
 @PROMISES
 def test_drawn_lines_give_the_local_result_or_are_refused(devnet, whole_tree):
     check(devnet, [1, 2, 3, 4, 5], 10, whole_tree)

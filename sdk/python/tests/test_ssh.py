@@ -89,6 +89,7 @@ def test_a_forwarded_port_is_no_program_that_was_left_running(user):
         assert run.wait() == 130 and "still running in a shell" not in run.shown()
 
 
+@pytest.mark.long
 def test_scp_sftp_and_forwards_work_after_ssh_config(user, tmp_path):
     config, port, local, socks = user.home / ".ssh/config", free_port(), free_port(), free_port()
     write(user.home, {".ssh/config": "Host *\n  ForwardAgent yes\n  SendEnv *\n"})

@@ -59,6 +59,7 @@ def test_a_named_directory_goes_whole_with_a_warning(ciro, cli):
         assert "names them: .env, deploy.pem" in said and "are sent: gone" in said
 
 
+@pytest.mark.long
 def test_both_clients_select_the_files_that_git_does_and_make_the_same_bytes(cli):
     seed = int(os.environ.get("CIRO_TEST_SEED", random.randrange(1 << 32)))
     print("seed", seed)

@@ -47,12 +47,12 @@ def test_each_input_is_read_before_the_next_is_made(ciro, devnet):
     assert asyncio.run(with_asyncio()) == expected
 
 
-@pytest.mark.parametrize("count", [40, pytest.param(1000, marks=pytest.mark.long)])
-def test_a_generator_of_large_inputs_takes_little_memory(devnet, count):
-    script = f"""
+@pytest.mark.long
+def test_a_generator_of_large_inputs_takes_little_memory(devnet):
+    script = """
         import ciro, hashlib, pathlib, re
         peak = lambda: int(re.search(r"VmHWM:\\s*(\\d+)", pathlib.Path("/proc/self/status").read_text())[1]) >> 10
-        inputs = lambda: (number.to_bytes(4, "big") * 1_000_000 for number in range({count}))
+        inputs = lambda: (number.to_bytes(4, "big") * 1_000_000 for number in range(1000))
         client, before = ciro.Client(), peak()
         for result, given in zip(client.map("sha256", inputs()).results(), inputs(), strict=True):
             assert result.text.split()[0] == hashlib.sha256(given).hexdigest()
@@ -78,6 +78,7 @@ def test_an_exception_tells_which_jobs_exist_and_how_to_continue(ciro):
     jobs.wait()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("call", "during", "count"), [("map", b"POST /jobs/batch", 500), ("run", b"GET /events", 1)])
 def test_ctrl_c_tells_which_jobs_exist(devnet, cli, caplog, call, during, count):
     def interrupt(data):
