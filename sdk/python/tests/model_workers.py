@@ -20,7 +20,8 @@ def worker(devnet, url, server="", more=""):
         config = Path(directory, "worker.toml")
         config.write_text(f'[jobs.model.server]\nurl = "{url}"\nparallel = 20\n{server}\n{more}')
         program = Path(os.environ["CIRO_BIN_DIR"], "ciro-worker")
-        command = [program, "--config", config, "--data-dir", f"{directory}/data"]
+        # Otherwise the next test would see this worker's models until its heartbeats are missed.
+        command = [program, "--leave", "--config", config, "--data-dir", f"{directory}/data"]
         command += ["--network", "ciro-devnet", *(f"--coordinator={node['p2p']}" for node in devnet.nodes())]
         process = subprocess.Popen(command, env={**os.environ, "RUST_LOG": "warn"})
         try:
