@@ -63,22 +63,7 @@ impl Node {
 
     /// Starts on `node.key` and `data` in this directory, if they are there.
     pub async fn start_in(dir: tempfile::TempDir, variables: &[(&str, &str)]) -> Self {
-        let config = dir.path().join("node.toml");
-        run(Command::new(COORDINATOR).args(["generate-config", "test"]).arg(&config));
-        let key = dir.path().join("node.key");
-        let id = run(Command::new(COORDINATOR).args(["identity", "--key-file"]).arg(&key));
-        let mut start = Command::new(COORDINATOR);
-        start
-            .args(["start", "--config"])
-            .arg(&config)
-            .env("CIRO__NODE__DATA_DIR", dir.path().join("data"))
-            .env("CIRO__API__BIND", "127.0.0.1:0")
-            .env("CIRO__NETWORK__P2P_PORT", "0")
-            .env("CIRO__NODE__KEY_FILE", &key)
-            // No other node connects to this one, so the port does not matter.
-            .env("CIRO__CLUSTER__INITIAL_MEMBERS", format!("/ip4/127.0.0.1/tcp/1/p2p/{}", id.trim()))
-            .envs(variables.iter().copied());
-        let process = Process::spawn("the node", &mut start, &dir.path().join("log"));
+        let process = spawn(dir.path(), variables);
         // Longer than any request of these tests waits.
         let http = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(60)).build().unwrap();
         let mut node = Self { process, api: String::new(), http, contract: Value::Null, dir };
@@ -144,6 +129,26 @@ impl Drop for Node {
             println!("log of the node:\n{}", self.log());
         }
     }
+}
+
+/// Starts a node as [`Node::start_in`] does, and does not wait for it. Its log is the file `log`.
+pub fn spawn(dir: &Path, variables: &[(&str, &str)]) -> Process {
+    let config = dir.join("node.toml");
+    run(Command::new(COORDINATOR).args(["generate-config", "test"]).arg(&config));
+    let key = dir.join("node.key");
+    let id = run(Command::new(COORDINATOR).args(["identity", "--key-file"]).arg(&key));
+    let mut start = Command::new(COORDINATOR);
+    start
+        .args(["start", "--config"])
+        .arg(&config)
+        .env("CIRO__NODE__DATA_DIR", dir.join("data"))
+        .env("CIRO__API__BIND", "127.0.0.1:0")
+        .env("CIRO__NETWORK__P2P_PORT", "0")
+        .env("CIRO__NODE__KEY_FILE", &key)
+        // No other node connects to this one, so the port does not matter.
+        .env("CIRO__CLUSTER__INITIAL_MEMBERS", format!("/ip4/127.0.0.1/tcp/1/p2p/{}", id.trim()))
+        .envs(variables.iter().copied());
+    Process::spawn("the node", &mut start, &dir.join("log"))
 }
 
 fn api_of(card: &Path) -> Option<String> {

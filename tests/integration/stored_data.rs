@@ -10,15 +10,18 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use ciro_base::clock;
 use ciro_domain::Digest;
 use ciro_domain::basics::feature_level::{FLOOR, NEWEST};
+use nix::sys::signal::Signal;
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
 use crate::harness::programs::run;
 use crate::harness::samples::{self, assert_contains, write_key};
-use crate::node::Node;
+use crate::node::{self, Node};
 use crate::results::Worker;
+use crate::until;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
 const RELEASES: [&str; 6] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
@@ -198,6 +201,24 @@ async fn the_data_directories_of_every_release_open_whole() {
         let node = Node::start_in(dir, &SETTINGS).await;
         let _worker = assert_goes_on(&node, &answers).await;
         assert_eq!(cli(&node, &format!("job logs --stream stderr {}", submit_parent(&node))), "copying");
+    }
+}
+
+/// The kill comes as soon as possible. The scenarios with three nodes slow the disks, and so reach the other moments.
+#[tokio::test]
+async fn a_node_of_an_old_release_loses_nothing_if_it_is_killed_during_its_raise() {
+    for version in &RELEASES[..5] {
+        let (dir, answers) = unpack(version);
+        let mut process = node::spawn(dir.path(), &[&SETTINGS[..], &[("RUST_LOG", "info")]].concat());
+        let began = clock::instant();
+        while !fs::read_to_string(dir.path().join("log")).unwrap().contains("raising the feature level") {
+            assert!(began.elapsed() < Duration::from_secs(60), "the node of {version} begins no raise");
+            process.must_run();
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        process.signal(Signal::SIGKILL);
+        until(Duration::from_secs(60), "the node ends", async || process.exited()).await;
+        assert_goes_on(&Node::start_in(dir, &SETTINGS).await, &answers).await;
     }
 }
 
