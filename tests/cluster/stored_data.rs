@@ -21,7 +21,7 @@ use crate::{secs, until};
 
 const SAMPLES: [&str; 4] = ["0.1.0-level-1", "0.1.0-level-2", "0.7.0-level-4", "0.7.0-level-8"];
 
-/// It lacks the type of the undelivered result, so that job cannot run again.
+/// This worker lacks the type of the undelivered result, so that job cannot run again.
 const WORKER: &str = "[jobs.later]\ncommand = ['cat']\n";
 
 struct Stored {
