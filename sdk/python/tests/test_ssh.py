@@ -68,6 +68,15 @@ def test_a_shell_has_a_terminal_and_its_files_come_back_at_logout(user):
     assert user.fetched() == {"result": "mine\n"}
 
 
+def test_exit_255_is_a_logout_and_no_broken_connection(user):
+    with Terminal(user, "shell", *user.new_run()) as terminal:
+        terminal.type("echo mine >result; exit 255\n")
+        assert terminal.wait() == 255
+    assert user.job()["state"] == "completed"
+    assert user.fetched() == {"result": "mine\n"}
+    assert "waits 15 minutes" not in terminal.shown and "client_loop" not in terminal.shown
+
+
 def test_a_port_of_a_run_is_on_the_loopback_but_no_port_of_anybody_else(user):
     own, local, other = free_port(), free_port(), free_port()
     with socket.create_server(("127.0.0.1", 0)) as neighbour:

@@ -27,6 +27,19 @@ def test_a_shell_survives_the_leader_and_its_background_process_survives_its_nod
         user("cancel", user.name)
 
 
+def test_a_shell_whose_node_dies_leaves_its_run_waiting(tmp_path):
+    with running(tmp_path / "network", 1, "--workers", 1) as devnet:
+        user = User(devnet, tmp_path)
+        user.write({"hello.txt": "hello"})
+        with Terminal(user, "shell", *user.new_run()) as terminal:
+            terminal.type("echo $((6 * 7))\n", "42")
+            devnet("kill", 1)
+            devnet("start", 1)
+            assert terminal.wait() == 255 and "waits 15 minutes" in terminal.shown
+        assert user.job()["state"] == "running"
+        user("cancel", user.name)
+
+
 def test_only_the_jobs_own_client_enters_and_only_while_its_token_is_valid(tmp_path):
     with running(tmp_path / "network", 1, "--workers", 1, "--secure") as devnet:
         user = User(devnet, tmp_path)

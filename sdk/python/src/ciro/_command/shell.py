@@ -11,6 +11,7 @@ from .._runs.on_worker._ciro_run.plan import FAILED, LOGOUT, RECONNECT_SECS
 from .._runs.run import Run, read
 from .._runs.screen import say
 from .._ssh import openssh, sessions, target
+from .._ssh.sessions import ShellEnd
 from .._transport import Transport
 from . import run_options
 from .cancel import cancel
@@ -34,10 +35,10 @@ async def main(arguments: argparse.Namespace) -> int:
         run = await submit(transport, submission)
         if options.is_detached and not interrupts.first.is_set():
             return tell_detached(run, f"`ciro ssh {run.name}` enters it. You pay until `ciro cancel {run.name}`.")
-        code = await _visit(transport, run, arguments, interrupts)
+        code, is_broken = await _visit(transport, run, arguments, interrupts)
         interrupts.end_at_next()
         run = await read(transport, run.id, wait="terminal", timeout_secs=1)
-        if code == openssh.BROKEN and not run.has_ended:
+        if is_broken and not run.has_ended:
             say(f"{run.name} waits {RECONNECT_SECS // 60} minutes: `ciro ssh {run.name}` enters it again.")
             say(f"`ciro cancel {run.name}` ends it, and `ciro fetch {run.name}` gets its files.")
             return code
@@ -50,19 +51,19 @@ async def main(arguments: argparse.Namespace) -> int:
     return outcome.exit_code or (code if is_whole else FAILED)
 
 
-async def _visit(transport: Transport, run: Run, arguments: argparse.Namespace, interrupts: Interrupts) -> int:
-    """Returns the shell's exit code. Ctrl-C before the shell cancels the run."""
+async def _visit(transport: Transport, run: Run, arguments: argparse.Namespace, interrupts: Interrupts) -> ShellEnd:
+    """Ctrl-C before the shell cancels the run."""
     try:
         job = await interrupts.unless_first(target.until_running(transport, run.job))
     except CiroError as error:
         if error.code != "not_running":
             raise
-        return FAILED
+        return ShellEnd(FAILED, is_broken=False)
     if job is None:
         await cancel(transport, run.id)
-        return FAILED
+        return ShellEnd(FAILED, is_broken=False)
     say(f"{run.name} runs on {Run(job).machine()}. It ends when you log out.")
-    return sessions.in_foreground(run.id, arguments.port, ["-t" if sys.stdin.isatty() else "-T"])
+    return sessions.shell(run.id, arguments.port, ["-t" if sys.stdin.isatty() else "-T"])
 
 
 async def _log_out(transport: Transport, run: Run) -> None:

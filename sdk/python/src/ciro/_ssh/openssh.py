@@ -46,6 +46,8 @@ _OPTIONS = {
     # It is twice as fast as OpenSSH's first choice on most CPUs.
     "Ciphers": "aes256-gcm@openssh.com",
 }
+# The function of OpenSSH that logs the exit status which the server has sent, or -1 without one.
+_SESSION_LOOP = ":client_loop():"
 
 
 class Port(NamedTuple):
@@ -110,3 +112,16 @@ def command(job_id: str, ports: Sequence[Port], flags: Sequence[str] = (), line:
     forwards = [f"-L127.0.0.1:{port.local}:job:{port.of_job}" for port in ports]
     words = [program(), "-F", os.devnull, *(f"-o{key}={value}" for key, value in own.items()), *forwards, *flags]
     return [*words, "--", f"job{SUFFIX}", *([line] if line is not None else [])]
+
+
+def log_flags(path: Path) -> list[str]:
+    """Makes OpenSSH write its errors and the session's exit status to a file. Before 8.5, it writes only the errors."""
+    return ["-E", str(path), "-oIgnoreUnknown=LogVerbose", f"-oLogVerbose=*{_SESSION_LOOP}*"]
+
+
+def has_exit_status(log: str) -> bool:
+    return re.search(rf"{re.escape(_SESSION_LOOP)}.*: Exit status [0-9]+$", log, re.MULTILINE) is not None
+
+
+def errors_in(log: str) -> list[str]:
+    return [line for line in log.splitlines() if _SESSION_LOOP not in line]

@@ -6,6 +6,8 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
 
 from .._errors import CiroError
 from .._runs.on_worker._ciro_run.plan import KEEPS_PORTS
@@ -16,6 +18,24 @@ from . import openssh
 from .openssh import Port
 
 _PAUSE_SECS = 1
+
+
+class ShellEnd(NamedTuple):
+    code: int
+    # The connection has ended before the shell.
+    is_broken: bool
+
+
+def shell(job_id: str, ports: Sequence[Port], flags: Sequence[str]) -> ShellEnd:
+    """Blocks. OpenSSH exits with 255 after `exit 255` as after a broken connection, so its log must tell them apart."""
+    with tempfile.TemporaryDirectory(prefix="ciro-ssh-") as directory:
+        path = Path(directory, "log")
+        path.touch()
+        code = in_foreground(job_id, ports, [*flags, *openssh.log_flags(path)])
+        log = path.read_text(errors="replace")
+    for error in openssh.errors_in(log):
+        say(error)
+    return ShellEnd(code, is_broken=code == openssh.BROKEN and not openssh.has_exit_status(log))
 
 
 def in_foreground(job_id: str, ports: Sequence[Port], flags: Sequence[str] = (), line: str | None = None) -> int:
