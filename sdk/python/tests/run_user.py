@@ -91,7 +91,8 @@ class User:
         command = [*COMMAND, *arguments]
         path = self.home / f"{self.name}.txt"
         with path.open("w") as output:
-            process = subprocess.Popen(command, cwd=self.project, env=self.env, stdout=output, stderr=output)
+            streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+            process = subprocess.Popen(command, cwd=self.project, env=self.env, **streams)
         process.shown = path.read_text
         try:
             yield process

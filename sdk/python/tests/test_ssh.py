@@ -4,8 +4,10 @@ import contextlib
 import fcntl
 import os
 import shutil
+import signal
 import socket
 import subprocess
+import sys
 import urllib.request
 from types import SimpleNamespace
 
@@ -13,6 +15,7 @@ import pytest
 from conftest import IMAGE, PYTHON_IMAGE, running, until
 from run_user import SLOW_SAVER, Terminal, User, read, write
 
+from ciro import Client
 from ciro._runs.on_worker._ciro_run import sessions
 
 SERVER = ["python", "-m", "http.server", "--bind", "127.0.0.1"]
@@ -89,6 +92,22 @@ def test_a_port_of_a_run_is_on_the_loopback_but_no_port_of_anybody_else(user):
                 neighbour.accept()
             until(lambda: f"port {own} of the job is at http://localhost:{local}" in run.shown())
     until(lambda: page_at(local) is None)
+
+
+@pytest.mark.skipif(bool(PYTHON_IMAGE), reason="the job is a command")
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=lambda number: number.name)
+def test_a_port_of_a_job_that_is_no_run_is_forwarded_until_a_signal(devnet, user, number):
+    port = free_port()
+    local = free_port()
+    script = f"echo hello >hello.txt; exec {sys.executable} -m http.server --bind 127.0.0.1 {port}"
+    with Client(devnet.urls()) as client:
+        job = client.submit("ciro_sh", script, ssh="required", metered=True)
+    with user.started("ssh", job.id, "--port", f"{port}:{local}") as ssh:
+        assert until(lambda: page_at(local)) == b"hello\n"
+        until(lambda: "of the job is at" in ssh.shown())
+        ssh.send_signal(number)
+        assert ssh.wait(timeout=120) == 128 + number and "has not ended" in ssh.shown()
+    assert page_at(local) is None
 
 
 def test_a_forwarded_port_is_no_program_that_was_left_running(user):

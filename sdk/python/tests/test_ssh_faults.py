@@ -1,10 +1,11 @@
-"""An open shell while nodes die and tokens end."""
+"""An open shell and forwarded ports while nodes die and tokens end."""
 
 import json
 
 import pytest
 from conftest import running, until
 from run_user import Terminal, User
+from test_ssh import SERVER, free_port, page_at
 
 pytestmark = pytest.mark.long
 
@@ -38,6 +39,41 @@ def test_a_shell_whose_node_dies_leaves_its_run_waiting(tmp_path):
             assert terminal.wait() == 255 and "waits 15 minutes" in terminal.shown
         assert user.job()["state"] == "running"
         user("cancel", user.name)
+
+
+def test_forwarded_ports_come_back_after_a_restart_of_the_node_until_the_job_ends(tmp_path):
+    with running(tmp_path / "network", 1, "--workers", 1) as devnet:
+        user = User(devnet, tmp_path)
+        user.write({"hello.txt": "hello"})
+        port = free_port()
+        local = free_port()
+        user.run("--detach", *SERVER, str(port))
+        with user.started("ssh", user.name, "--port", f"{port}:{local}") as ssh:
+            assert until(lambda: page_at(local)) == b"hello"
+            devnet("kill", 1)
+            until(lambda: ssh.poll() is not None or "keeps trying" in ssh.shown())
+            devnet("start", 1)
+            until(lambda: ssh.poll() is not None or "connected again" in ssh.shown())
+            assert page_at(local) == b"hello"
+            user("cancel", user.name)
+            assert ssh.wait(timeout=120) == 0 and "has ended: it is cancelled" in ssh.shown()
+
+
+def test_forwarding_ends_if_it_is_refused_at_first_or_loses_its_token(tmp_path):
+    with running(tmp_path / "network", 1, "--workers", 1, "--secure") as devnet:
+        user = User(devnet, tmp_path)
+        user.write({"hello.txt": "hello"})
+        user.env["CIRO_TOKEN"] = devnet.administer("token", "create", "--name", "ann", "--can", "submit")
+        reader = devnet.administer("token", "create", "--name", "reader", "--can", "read")
+        user.run("--detach", "sleep", "600")
+        job = json.loads(devnet.administer("--json", "job", "get", user.name))["id"]
+        forward = ["ssh", job, "--port", str(free_port())]
+        assert "ciro: error: " in user(*forward, code=255, CIRO_TOKEN=reader).stderr
+        with user.started(*forward) as ssh:
+            until(lambda: "of the job is at" in ssh.shown())
+            devnet.administer("token", "revoke", user.env["CIRO_TOKEN"].split("_")[2])
+            assert ssh.wait(timeout=120) == 255
+        devnet.administer("job", "cancel", job)
 
 
 def test_only_the_jobs_own_client_enters_and_only_while_its_token_is_valid(tmp_path):

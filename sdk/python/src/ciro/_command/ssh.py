@@ -1,9 +1,12 @@
 """`ciro ssh`: a shell or a command in a running job."""
 
 import argparse
+import asyncio
 import contextlib
 import shlex
+import signal
 import sys
+from collections.abc import Sequence
 from typing import Any
 
 from .._ends import FINAL
@@ -21,7 +24,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "ciro ssh [NAME] [--port PORT[:LOCAL]] [-- COMMAND...]"
     parser.epilog = (
         "A command of one word is a line of shell. The exit code is the command's, or 255 if the connection fails. "
-        "It waits for a job that has not started."
+        "It waits for a job that has not started. With --port and neither a command nor a terminal, it only forwards, "
+        "and connects again until the job ends."
     )
     parser.add_argument(
         "name", nargs="?", metavar="NAME", help="a run or a job; by default your newest run of this project"
@@ -38,10 +42,36 @@ async def main(arguments: argparse.Namespace) -> int:
         job = await target.until_running(transport, job)
         words = arguments.rest
         line = None if not words else words[0] if len(words) == 1 else shlex.join(words)
-        code = sessions.in_foreground(job["id"], arguments.port, _flags(line, bool(arguments.port)), line)
+        # Without a terminal, a shell would end at once, and the ports with it.
+        if arguments.port and line is None and not sys.stdin.isatty():
+            code = await _only_forward(transport, job, arguments.port)
+        else:
+            code = sessions.in_foreground(job["id"], arguments.port, _flags(line), line)
         if line is None or code == openssh.BROKEN:
             await _tell_state(transport, job)
     return code
+
+
+async def _only_forward(transport: Transport, job: dict[str, Any], ports: Sequence[openssh.Port]) -> int:
+    """Returns the exit code, at the job's end or at a signal."""
+    loop = asyncio.get_running_loop()
+    forwarding = loop.create_task(sessions.Forwarder(transport, job, ports).until_end(must_connect=True))
+    received: list[int] = []
+
+    def stop(number: int, _: object) -> None:
+        received.append(number)
+        loop.call_soon_threadsafe(forwarding.cancel)
+
+    with sessions.handling({signal.SIGINT: stop, signal.SIGTERM: stop}):
+        await asyncio.wait([forwarding])
+    if forwarding.cancelled():
+        return 128 + received[0]
+    try:
+        forwarding.result()
+    except CiroError as error:
+        say(f"error: {error.detail}\n{error.hint}".strip())
+        return openssh.BROKEN
+    return 0
 
 
 async def _tell_state(transport: Transport, job: dict[str, Any]) -> None:
@@ -53,8 +83,7 @@ async def _tell_state(transport: Transport, job: dict[str, Any]) -> None:
         say(f"{name} has ended: it is {state}" if state in FINAL else f"{name} has not ended{advice}")
 
 
-def _flags(line: str | None, has_ports: bool) -> list[str]:
+def _flags(line: str | None) -> list[str]:
     if sys.stdin.isatty() and (sys.stdout.isatty() or line is None):
         return ["-t"]
-    # Without a terminal, a shell would end at once, and the ports with it.
-    return ["-N"] if has_ports and line is None else ["-T"]
+    return ["-T"]
