@@ -110,6 +110,8 @@ pub struct OpenJob {
     /// of the largest of them
     #[prost(uint64, tag = "23")]
     pub shared_download_size: u64,
+    #[prost(bool, tag = "24")]
+    pub is_run: bool,
 }
 /// The room that a job's files take on a worker, in bytes.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -274,6 +276,9 @@ pub struct WorkerTerms {
     /// as many as fit into 2 KiB
     #[prost(message, repeated, tag = "4")]
     pub types: ::prost::alloc::vec::Vec<TypeTerms>,
+    /// the room for the files of jobs, when none runs
+    #[prost(uint64, optional, tag = "5")]
+    pub disk_bytes: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TypeTerms {
@@ -981,7 +986,7 @@ pub struct SaveCheckpoint {
     /// in place of a file: why this save was given up, and what helps
     #[prost(string, tag = "8")]
     pub failure: ::prost::alloc::string::String,
-    /// These come with a failure, and only for a run.
+    /// These come with a failure, and only for a run on a worker of 0.7.0.
     ///
     /// no save of the attempt follows
     #[prost(bool, tag = "9")]
@@ -989,6 +994,23 @@ pub struct SaveCheckpoint {
     /// the last save's archive, which the worker has among its outputs
     #[prost(message, optional, tag = "10")]
     pub kept: ::core::option::Option<super::super::job::v1::FileRef>,
+    /// Set for the last save of a run's attempt. Unless it is whole and to be copied, it also has a failure, which keeps
+    /// a node of 0.7.0 from taking it for a checkpoint.
+    #[prost(message, optional, tag = "11")]
+    pub last: ::core::option::Option<LastSave>,
+}
+/// The worker repeats its offer until the answer is needless, also after the end of the attempt.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastSave {
+    /// no file is half written
+    #[prost(bool, tag = "1")]
+    pub is_whole: bool,
+    /// the worker's owner has deleted it
+    #[prost(bool, tag = "2")]
+    pub is_removed: bool,
+    /// why its copies keep failing; the cluster is to note that the worker keeps it
+    #[prost(string, tag = "3")]
+    pub trouble: ::prost::alloc::string::String,
 }
 /// A part of a client's upload, for the member at which the upload began.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1028,6 +1050,7 @@ pub struct FileReply {
     /// Or sending, if its uplink is in use. Neither keeps it from serving the file.
     /// To verify: intact, repaired, checking, missing or lost.
     /// To save: empty if the checkpoint is stored, else copying, failed (ask another node) or refused.
+    /// To a last save also: needless (the worker may delete it), or kept (ask again later).
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
     /// to copy: grows while the receiver copies any file

@@ -3,6 +3,7 @@
 //! A caller reads and uploads only its own files. Those who may see or change all jobs may list and remove all files.
 
 mod list;
+mod runs;
 mod upload;
 mod verify;
 
@@ -42,7 +43,7 @@ pub fn routes() -> Vec<Route> {
         .answers_raw(204, "The file was removed", vec![])
         .write()
         .problems(&[Code::UnknownFile, Code::FileInUse]);
-    [vec![list::route(), verify::route(), get, remove], upload::routes()].concat()
+    [vec![list::route(), verify::route(), get, remove], upload::routes(), runs::routes()].concat()
 }
 
 /// The caller's file in the path.
@@ -146,6 +147,7 @@ impl From<FileError> for Problem {
             FileError::InUse(_) => Code::FileInUse,
             FileError::TooLarge { .. } => Code::FileTooLarge,
             FileError::Full { .. } | FileError::OwnerFull { .. } => Code::FilesFull,
+            FileError::Unfetched(_) => Code::UnfetchedRuns,
             FileError::TooFewCopies => Code::FilesUnavailable,
             FileError::SecretsInOpenCluster => {
                 let problem = Self::new(Code::UnavailableField, error.to_string()).field("secrets");

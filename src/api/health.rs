@@ -258,6 +258,8 @@ fn files(api: &Api) -> Component {
             ["output is only on its worker,", "outputs are only on their workers,"],
             "until the disks and the limits of files allow a copy",
         ),
+        api.client().read(kept_saves),
+        api.client().read(store_full_of_runs),
         (missing > 0).then(|| format!("this node still has to copy {}, {mib} MiB", counted(missing, "file"))),
         view.is_unchecked.then(|| "this node has not yet compared its copies with the leader's list".to_owned()),
         view.differing_limit.map(|difference| format!("{difference}: set the same on all nodes")),
@@ -271,6 +273,25 @@ fn files(api: &Api) -> Component {
     }
     let condition = if view.disk_error.is_some() { Condition::Unhealthy } else { Condition::Degraded };
     Component::new(condition, problems.join("; "))
+}
+
+fn kept_saves(state: &State) -> Option<String> {
+    let kept = state.names_of_kept_saves();
+    let more = if kept.len() > 1 { format!(" and {} more", kept.len() - 1) } else { String::new() };
+    let advice = "keep the worker's disk, and raise files.store_mb; `file runs` lists such saves";
+    Some(format!("only its worker has the last save of {}{more}: {advice}", kept.first()?))
+}
+
+/// Nothing but their clients or an administrator frees that room.
+fn store_full_of_runs(state: &State) -> Option<String> {
+    let total = state.files().quotas().total_bytes;
+    let limit = total / 4 * 3;
+    if state.files().usage().bytes <= limit {
+        return None;
+    }
+    let unfetched: u64 = state.unfetched_runs(None).map(|job| state.stored_bytes_of(job)).sum();
+    let advice = "ask their clients to fetch them, raise files.store_mb, or see `file runs` and `file remove-run`";
+    (unfetched > limit).then(|| format!("unfetched runs take {} of {} MiB: {advice}", unfetched >> 20, total >> 20))
 }
 
 fn mesh(api: &Api, status: &consensus::Status) -> Component {

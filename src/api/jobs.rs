@@ -36,6 +36,7 @@ mod update;
 
 pub use callback::{QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX, answer as answer_about_callback};
 pub use explain::answer as answer_about_job;
+pub(crate) use submit::note_change;
 pub use summary::Cache as SummaryCache;
 
 use ciro_bodies::explanation::Explanation;
@@ -92,6 +93,7 @@ fn submissions(limits: &Limits) -> Vec<Route> {
         Code::UnknownParent,
         Code::CannotCheck,
         Code::FilesFull,
+        Code::UnfetchedRuns,
         Code::FilesUnavailable,
     ];
     let items = serde_json::json!({
@@ -227,11 +229,16 @@ fn output() -> Route {
 fn kept() -> Route {
     let bytes = || vec![("application/octet-stream", serde_json::json!({"type": "string", "format": "binary"}))];
     Route::get(Need::SeeJobs, "/jobs/{id}/kept", "Download a run's last save from its worker", output::get_kept)
+        .param(Param::new("attempt", Kind::Integer { min: 1, max: u32::MAX.into() }, "By default the newest one."))
         .header(RANGE)
         .header(IF_NONE_MATCH)
         .header(IF_RANGE)
         .fresh()
-        .answers_raw(200, "The tar archive of save_failure.kept. Only the job's client gets it", bytes())
+        .answers_raw(
+            200,
+            "The tar archive of save_failure.kept, or of an item of last_saves. Only the job's client gets it",
+            bytes(),
+        )
         .answers_raw(206, "The requested part. It is not verified", bytes())
         .answers_raw(304, "The client's copy is current", vec![])
         .problems(&[

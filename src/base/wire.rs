@@ -50,6 +50,10 @@ pub mod proto {
 /// The code with which a worker refuses or returns a job while the server of its type is not ready.
 pub const NOT_READY: &str = "not_ready";
 
+/// The answers to a last save: its worker may delete it, or must keep it and ask again later.
+pub const NEEDLESS: &str = "needless";
+pub const KEPT: &str = "kept";
+
 /// The reason in a `Stop` for attempts that failed, if another worker has completed their jobs since.
 pub const COMPLETED_ELSEWHERE: &str = "completed_elsewhere";
 

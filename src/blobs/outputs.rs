@@ -3,10 +3,12 @@
 //! Invariants
 //!
 //! * Nothing outside the directory is read or looked up. A link that stays inside becomes a copy of its target.
+//! * Of too many entries, the [`largest`] are kept.
 //! * Copies get only the room that all other entries leave.
 //! * If anything is left out that is not [`Omitted`], the archive has a file that names it: [`NOTICE`].
 //! * Equal trees give equal archives, wherever they lie.
 
+mod largest;
 mod omitted;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +36,10 @@ const STEPS_MAX: usize = 256;
 const LACKING_MAX: usize = 16;
 
 const TOO_LARGE: &str = "the result would be too large";
-const TOO_MANY: &str = "there are too many files";
+const TOO_MANY: &str = "there are too many files, so the largest were kept";
+
+/// One entry is kept for the notice.
+const NAMES_MAX: usize = ENTRIES_MAX - 1;
 
 /// A directory that nothing changes any more.
 pub struct Outputs<'a> {
@@ -56,12 +61,29 @@ pub(super) struct Tree {
     /// The first entries that are left out, other than copies.
     pub lacking: Vec<PathBuf>,
     is_too_large: bool,
+    /// The number of the entries that are left out, and lines that name the first of them.
+    left_out: usize,
+    notice: String,
 }
 
 impl Tree {
     /// Whether the entry is a link, or in the copy that a link has become.
     pub fn is_copy(&self, name: &Path) -> bool {
         name.ancestors().any(|above| self.links.contains_key(above))
+    }
+
+    /// Adds the file that names what is left out.
+    pub fn with_notice(mut self) -> Self {
+        if self.left_out == 0 {
+            return self;
+        }
+        let unnamed = self.left_out - self.notice.lines().count();
+        let more = if unnamed > 0 { format!("and {unnamed} more\n") } else { String::new() };
+        // The job's own file of this name stays.
+        let mut names = std::iter::once(NOTICE.to_owned()).chain((2..ENTRIES_MAX).map(|n| format!("{NOTICE}.{n}")));
+        let name = names.find(|name| !self.entries.contains_key(Path::new(name))).unwrap_or(NOTICE.to_owned());
+        self.entries.insert(name.into(), Content::Text(format!("{}{more}", self.notice)));
+        self
     }
 }
 
@@ -78,14 +100,15 @@ struct Turn {
 
 struct Walk<'a> {
     outputs: &'a Outputs<'a>,
-    filter: Filter<'a>,
+    filter: &'a Filter<'a>,
+    /// The entries to keep, if there are too many.
+    chosen: Option<BTreeSet<PathBuf>>,
+    has_too_many: bool,
     turns: BTreeSet<Turn>,
     tree: Tree,
     /// Entries that were looked at, and the bytes of the archive so far.
     seen: usize,
     bytes: u64,
-    notice: String,
-    left_out: usize,
 }
 
 impl Outputs<'_> {
@@ -95,9 +118,8 @@ impl Outputs<'_> {
     ///
     /// The disk has failed, or the files are too large.
     pub fn pack(&self, out: impl Write) -> Result<usize, Error> {
-        let mut walk = self.walk()?;
-        walk.add_notice();
-        archive::pack(&walk.tree.entries, out, self.max_bytes).map(|()| walk.left_out)
+        let tree = self.walk()?.with_notice();
+        archive::pack(&tree.entries, out, self.max_bytes).map(|()| tree.left_out)
     }
 
     /// Whether the archive cannot have all entries within `max_bytes`. Blocking.
@@ -109,27 +131,36 @@ impl Outputs<'_> {
         if !self.root.symlink_metadata().is_ok_and(|about| about.is_dir()) {
             return Err(Error::Special("outputs".into()));
         }
-        Ok(self.walk()?.tree)
+        self.walk()
     }
 
-    fn walk(&self) -> Result<Walk<'_>, Error> {
+    fn walk(&self) -> Result<Tree, Error> {
+        let filter = Filter::new(self.omitted, self.root);
+        if let Some(tree) = self.walk_through(&filter, None)? {
+            return Ok(tree);
+        }
+        let chosen = largest::choose(self.root, &filter, NAMES_MAX);
+        self.walk_through(&filter, Some(chosen))?.ok_or(Error::TooMany)
+    }
+
+    /// `None` if there are too many entries.
+    fn walk_through(&self, filter: &Filter<'_>, chosen: Option<BTreeSet<PathBuf>>) -> Result<Option<Tree>, Error> {
         let root = Turn { is_copy: false, entries: 0, name: PathBuf::new(), source: PathBuf::new(), is_link: false };
-        let (turns, tree, filter) = ([root].into(), Tree::default(), Filter::new(self.omitted, self.root));
         let mut walk = Walk {
             outputs: self,
             filter,
-            turns,
-            tree,
+            chosen,
+            has_too_many: false,
+            turns: [root].into(),
+            tree: Tree::default(),
             seen: 0,
             bytes: RESERVED_BYTES,
-            notice: String::new(),
-            left_out: 0,
         };
-        while let Some(turn) = walk.turns.pop_first() {
+        while let Some(turn) = walk.turns.pop_first().filter(|_| !walk.has_too_many) {
             let done = if turn.is_link { walk.copy(&turn) } else { walk.list(&turn) };
             walk.unless_unreadable(&turn.name, done).map_err(at(&turn.name))?;
         }
-        Ok(walk)
+        Ok((!walk.has_too_many).then_some(walk.tree))
     }
 
     /// The target of a link below the root, as the job would have found it. `None` unless it is below the root too.
@@ -165,9 +196,11 @@ impl Outputs<'_> {
 
 impl Walk<'_> {
     fn list(&mut self, directory: &Turn) -> io::Result<()> {
-        // One entry is kept for the notice.
-        let (names, has_more) = self.first_names(&directory.source, ENTRIES_MAX - 1 - self.seen)?;
-        if has_more {
+        let (names, has_more) = self.first_names(directory, NAMES_MAX - self.seen)?;
+        if has_more && self.chosen.is_none() && !directory.is_copy {
+            self.has_too_many = true;
+            return Ok(());
+        } else if has_more {
             self.leave_out(&directory.name.join("…"), TOO_MANY);
         }
         self.seen += names.len();
@@ -179,14 +212,19 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// The first `most` names in a directory that are not omitted, and whether it has more.
-    fn first_names(&self, source: &Path, most: usize) -> io::Result<(BTreeSet<OsString>, bool)> {
+    /// The first `most` names in a directory that are chosen and not omitted, and whether it has more.
+    fn first_names(&self, Turn { source, .. }: &Turn, most: usize) -> io::Result<(BTreeSet<OsString>, bool)> {
         let path = self.outputs.root.join(source);
         let (entries, directory) = (fs::read_dir(&path)?, File::open(&path)?);
         let wanted = entries.filter(|entry| !entry.as_ref().is_ok_and(|it| self.filter.omits(&directory, source, it)));
         let (mut names, mut has_more) = (BTreeSet::new(), false);
         for entry in wanted.take(if most == 0 { 1 } else { usize::MAX }) {
-            names.insert(entry?.file_name());
+            let name = entry?.file_name();
+            if self.chosen.as_ref().is_some_and(|chosen| !chosen.contains(&source.join(&name))) {
+                has_more = true;
+                continue;
+            }
+            names.insert(name);
             if names.len() > most {
                 names.pop_last();
                 has_more = true;
@@ -263,24 +301,12 @@ impl Walk<'_> {
     }
 
     fn leave_out(&mut self, name: &Path, why: &str) {
-        self.left_out += 1;
+        self.tree.left_out += 1;
         if self.tree.lacking.len() < LACKING_MAX && !self.tree.is_copy(name) {
             self.tree.lacking.push(name.to_owned());
         }
-        if self.notice.len() < NOTICE_BYTES {
-            self.notice += &format!("{name:?}: {why}\n");
+        if self.tree.notice.len() < NOTICE_BYTES {
+            self.tree.notice += &format!("{name:?}: {why}\n");
         }
-    }
-
-    fn add_notice(&mut self) {
-        if self.left_out == 0 {
-            return;
-        }
-        let unnamed = self.left_out - self.notice.lines().count();
-        let more = if unnamed > 0 { format!("and {unnamed} more\n") } else { String::new() };
-        // The job's own file of this name stays.
-        let mut names = std::iter::once(NOTICE.to_owned()).chain((2..ENTRIES_MAX).map(|n| format!("{NOTICE}.{n}")));
-        let name = names.find(|name| !self.tree.entries.contains_key(Path::new(name))).unwrap_or(NOTICE.to_owned());
-        self.tree.entries.insert(name.into(), Content::Text(format!("{}{more}", self.notice)));
     }
 }

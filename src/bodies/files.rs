@@ -17,7 +17,7 @@ pub struct FileBody {
     pub client: Option<String>,
     #[schema(pattern = "^(nodes|bucket)$")]
     pub place: String,
-    /// Whether an unfinished job needs it, so that it stays.
+    /// Whether an unfinished job or an unfetched run needs it, so that it stays.
     pub in_use: bool,
     /// Whether it is removed early if the store is full.
     pub spare: bool,

@@ -24,7 +24,7 @@ use super::requirements::RequirementsBody;
 use super::runs::RunBody;
 use crate::award::WeightsBody;
 use crate::settlement::SettlementBody;
-use crate::{StateName, json_format};
+use crate::{StateName, json_format, run_files};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[schema(as = Job)]
@@ -191,14 +191,20 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub ssh: Option<String>,
-    /// For a run that has ended: when the cluster removes its files. Absent if they are in the job itself, or gone.
+    /// For a run that has ended: when the cluster removes its files. Absent if they are in the job itself, gone,
+    /// or stay until they are fetched.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false, format = DateTime)]
     pub files_expire_at: Option<String>,
-    /// With `files_expire_at`: whether the job's client has downloaded all of them in one response.
+    /// Whether the client of a run that has ended has confirmed its files. Without `confirms_fetch` or a token, a download
+    /// in one response counts too.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub files_fetched: Option<bool>,
+    /// Present if the run's files were given up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub files_removed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub keep_warm_secs: Option<u32>,
@@ -216,6 +222,10 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub given_up: Option<Vec<checkpoints::CheckpointBody>>,
+    /// The last saves of a run's attempts that are no checkpoints, oldest first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub last_saves: Option<Vec<checkpoints::LastSaveBody>>,
     /// Only if the last save has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -324,7 +334,7 @@ pub fn worker_of(job: &Job) -> Option<WorkerId> {
 
 impl JobBody {
     pub fn of(state: &State, job: &Job) -> Self {
-        let (run, files) = (Run::of(job), state.files_of_run(job));
+        let run = Run::of(job);
         Self {
             id: job.id.to_string(),
             state: job.state.into(),
@@ -357,8 +367,10 @@ impl JobBody {
             error: job.error.as_deref().map(ErrorBody::of),
             after: parent_ids(job),
             saved: checkpoints::saved(job),
-            files_expire_at: files.map(|it| json_format::time(it.used_at.after_ms(state.files().quotas().keep_ms))),
-            files_fetched: files.map(|file| file.is_spare),
+            last_saves: checkpoints::last_saves(state, job),
+            files_expire_at: run_files::expiry(state, job),
+            files_fetched: run_files::are_fetched(state, job),
+            files_removed: job.spec.are_files_removed().then_some(true),
             given_up: checkpoints::given_up(job),
             save_failure: checkpoints::failure(job),
             checkpoint_warnings: checkpoints::warnings(job),

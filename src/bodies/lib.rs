@@ -29,6 +29,7 @@ pub mod logs;
 pub mod membership;
 pub mod receipt;
 pub mod requirements;
+pub mod run_files;
 pub mod runs;
 pub mod settlement;
 pub mod shares;

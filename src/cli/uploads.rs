@@ -2,6 +2,7 @@
 
 pub(crate) mod ignore;
 pub(crate) mod known_digests;
+mod runs;
 pub(crate) mod stored;
 pub(crate) mod tree;
 pub(crate) mod upload;

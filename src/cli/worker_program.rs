@@ -6,6 +6,7 @@ mod hand_back;
 mod host;
 mod job_types;
 mod join;
+mod kept_saves;
 mod moving;
 mod ollama;
 mod package_service;
@@ -60,6 +61,7 @@ pub fn main() -> ExitCode {
         Some(Command::Resume) => Ok(exit_code(control::set_paused(&args, false))),
         Some(Command::Reload) => Ok(exit_code(control::reload(&args))),
         Some(Command::ClearCache) => Ok(exit_code(control::clear_cache(&args))),
+        Some(Command::RemoveSave { job, yes }) => Ok(exit_code(kept_saves::remove(&args, job, *yes))),
         Some(Command::Stop { when_idle }) => Ok(exit_code(control::stop(&args, *when_idle))),
         Some(Command::GenerateConfig { path }) => generate_config(path).map(|()| ExitCode::SUCCESS),
         Some(Command::Completions { shell }) => {

@@ -37,6 +37,7 @@ mod lots;
 mod membership;
 mod models;
 mod payouts;
+mod project_runs;
 mod repairs;
 pub mod restore;
 pub(super) mod retention;
@@ -90,10 +91,12 @@ impl State {
     ///
     /// The caller must apply each entry exactly once, in log order.
     pub fn apply(&mut self, position: Position, record: &LogEntry) -> Vec<Reply> {
+        let gap_ms = record.at.since(self.now);
         self.now = self.now.max(record.at);
         let jobs = &self.jobs;
         self.index.promote(self.now, self.level, &mut self.shares, |id| jobs.get(&id));
         let mut applier = Applier { state: self, position, touched: Touched::default(), released: BTreeSet::new() };
+        applier.discount_stop(gap_ms);
         applier.end_lost_time();
         applier.decay_reputations();
         let replies: Vec<Reply> = record.commands.iter().map(|command| applier.whole_command(command)).collect();
@@ -330,6 +333,7 @@ impl Applier<'_> {
         let ended = &mut self.state.ended_total[state_index(state)];
         *ended = ended.saturating_add(1);
         self.release_files(id);
+        self.drop_earlier_last_saves(id)?;
         self.note_output(id);
         self.book_end(id);
         self.take_bill(id);

@@ -8,7 +8,7 @@
 //!
 //! * Every input of an unfinished job has an entry. The job holds it, and nothing removes it.
 //! * An entry is made only within the [`Quotas`].
-//! * Only spare files are removed before their time.
+//! * Only spare files are removed before their time. From feature level 9 on, that time passes only while the cluster runs.
 //!
 //! From feature level 4 on, a job that waits for its parents also holds their outputs, secrets are outside the quotas,
 //! and the output of a completed job either gets an entry or is listed as [`Unstored`].
@@ -38,6 +38,8 @@ use crate::basics::ids::{Digest, JobId, NodeId};
 use crate::basics::time::Timestamp;
 use crate::jobs::job::Source;
 use crate::jobs::messages::Complete;
+use crate::jobs::project_run::last_save;
+use crate::jobs::project_run::unfetched::Release;
 
 /// The slowest link that is supported, in bytes per millisecond: 128 kbit/s.
 pub const RATE_MIN: u64 = 16;
@@ -48,6 +50,10 @@ const SHARE: u64 = 9;
 /// How long a downloaded output is safe from eviction, in milliseconds, and at most a quarter of its time. A proxy may
 /// have taken bytes that its client never got.
 const OUTPUT_SAFE_MS: u64 = 6 * 3_600_000;
+
+/// A leader writes an entry at least this often, in milliseconds. So a much longer gap in the log was a stop of the
+/// cluster, or a jump of its clock.
+pub const IDLE_MS: u64 = 3_600_000;
 
 /// How long secrets wait for their job, in milliseconds.
 const SECRETS_WAIT_MS: u64 = 60_000;
@@ -205,6 +211,12 @@ pub enum FileCommand {
     /// An output was the answer to a request below `/v1`. Its client cannot ask for it there again, so it is spare at once.
     Delivered(FileKey),
     Checkpoint(Box<crate::jobs::checkpoints::SaveCommand>),
+    LastSave(Box<(last_save::Offer, last_save::Step)>),
+    /// The client of a run that has ended has fetched its files, or gives them up.
+    ReleaseRun {
+        job: JobId,
+        release: Release,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -213,7 +225,7 @@ pub enum FileError {
     Missing { sha256: Digest, size: u64 },
     #[error("there is no file {0}")]
     Unknown(Digest),
-    #[error("file {0} is needed by an unfinished job")]
+    #[error("file {0} is needed by an unfinished job or an unfetched run")]
     InUse(Digest),
     #[error("the file has {size} bytes, the limit is {limit}")]
     TooLarge { size: u64, limit: u64 },
@@ -229,6 +241,8 @@ pub enum FileError {
     SecretsInOpenCluster,
     #[error("the job's secrets were deleted when it ended: submit it again")]
     SecretsDeleted,
+    #[error("the runs whose files you have not fetched {0}")]
+    Unfetched(String),
 }
 
 impl FileError {
@@ -240,6 +254,7 @@ impl FileError {
             Self::Full { .. } | Self::OwnerFull { .. } => "files_full",
             Self::TooFewCopies => "files_unavailable",
             Self::SecretsInOpenCluster => "not_available",
+            Self::Unfetched(_) => "unfetched_runs",
         }
     }
 }
@@ -361,6 +376,16 @@ impl Files {
 
     pub fn produced_by(&self, job: JobId, attempt: u32) -> Option<&Arc<Complete>> {
         self.produced.get(&(job, attempt))
+    }
+
+    /// Makes every file younger by this time, except secrets.
+    pub(super) fn postpone_expiry(&mut self, by_ms: u64) {
+        for (key, file) in self.entries.clone().iter().filter(|(_, file)| file.kind != Kind::Secrets) {
+            self.insert(*key, File { used_at: file.used_at.after_ms(by_ms), ..*file });
+        }
+        for (key, output) in self.unstored.clone().iter() {
+            self.unstored.insert(*key, Unstored { since: output.since.after_ms(by_ms), ..*output });
+        }
     }
 
     pub(super) fn insert(&mut self, key: FileKey, file: File) {

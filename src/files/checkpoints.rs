@@ -15,7 +15,7 @@ use ciro_domain::files::{Copies, FileCommand, FileError, FileKey, FileRef, PARTS
 use ciro_domain::jobs::checkpoints::history::TEXT_MAX;
 use ciro_domain::jobs::checkpoints::{ATTEMPT_ENDED, Content, Save, SaveCommand};
 use ciro_domain::jobs::project_run::Unsaved;
-use ciro_domain::{Digest, JobId, Rejection, State, WorkerId};
+use ciro_domain::{Digest, Job, JobId, Rejection, State, WorkerId};
 use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -32,7 +32,9 @@ const ANSWER_AFTER: Duration = Duration::from_secs(2);
 /// How long the error of a copy is kept for the worker's next request.
 const ERROR_KEPT: Duration = Duration::from_secs(5);
 
-const REFUSED: &str = "refused";
+pub(super) const REFUSED: &str = "refused";
+pub(super) const FAILED: &str = "failed";
+pub(super) const COPYING: &str = "copying";
 
 /// The worker, the job, the attempt and the number of a save.
 type SaveKey = (WorkerId, JobId, u32, u32);
@@ -42,17 +44,17 @@ type Outcome = watch::Receiver<Option<proto::FileReply>>;
 #[derive(Default)]
 pub(super) struct Saves(Mutex<BTreeMap<SaveKey, Outcome>>);
 
-fn reply(code: &str, detail: impl ToString) -> proto::FileReply {
+pub(super) fn reply(code: &str, detail: impl ToString) -> proto::FileReply {
     proto::FileReply { code: code.to_owned(), detail: detail.to_string(), ..Default::default() }
 }
 
 /// A checkpoint that a worker offers.
 #[derive(Clone)]
-struct Offer {
-    save: Save,
+pub(super) struct Offer {
+    pub save: Save,
     /// Empty if it is one file.
-    parts: Vec<FileRef>,
-    left_out: String,
+    pub parts: Vec<FileRef>,
+    pub left_out: String,
 }
 
 impl Files {
@@ -63,30 +65,40 @@ impl Files {
         request: &proto::SaveCheckpoint,
     ) -> Option<proto::FileReply> {
         let (job, attempt) = wire::parse_attempt(request.attempt.as_ref())?;
-        if request.parts.len() > PARTS_MAX || request.left_out.len().max(request.failure.len()) > TEXT_MAX {
+        let texts = [&request.left_out, &request.failure].into_iter().chain(request.last.iter().map(|it| &it.trouble));
+        if request.parts.len() > PARTS_MAX || texts.map(String::len).max() > Some(TEXT_MAX) {
             return None;
         } else if request.is_last {
             let kept = request.kept.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?;
             let unsaved = Unsaved { of: (attempt, request.number), worker, kept };
             let is_noted = self.note_unsaved(job, unsaved, request.failure.clone()).await;
-            return Some(reply(if is_noted { "" } else { "failed" }, ""));
-        } else if !request.failure.is_empty() {
+            return Some(reply(if is_noted { "" } else { FAILED }, ""));
+        } else if !request.failure.is_empty() && request.last.is_none() {
             let is_noted = self.note_failure((worker, job, attempt, request.number), request.failure.clone()).await;
-            return Some(reply(if is_noted { "" } else { "failed" }, ""));
+            return Some(reply(if is_noted { "" } else { FAILED }, ""));
         }
         let file = wire::file_from_proto(request.file.as_ref()?)?;
         let save = Save { job, attempt, worker, number: request.number, file, used_ms: request.used_ms };
         let parts = request.parts.iter().map(wire::file_from_proto).collect::<Option<_>>()?;
-        let answer = self.answer_offer(Offer { save, parts, left_out: request.left_out.clone() }).await;
+        let offer = Offer { save, parts, left_out: request.left_out.clone() };
+        Some(match request.last.clone() {
+            Some(last) => self.answer_last_save(offer, last, request.is_final).await,
+            None => self.answer_checkpoint(offer, request.is_final).await,
+        })
+    }
+
+    pub(super) async fn answer_checkpoint(&self, offer: Offer, is_final: bool) -> proto::FileReply {
+        let Save { job, attempt, worker, number, .. } = offer.save;
+        let answer = self.answer_offer(offer).await;
         if answer.code == REFUSED {
-            self.note_failure((worker, job, attempt, save.number), answer.detail.clone()).await;
+            self.note_failure((worker, job, attempt, number), answer.detail.clone()).await;
         } else if answer.code.is_empty()
-            && request.is_final
+            && is_final
             && let Err(error) = self.commit(command(SaveCommand::Final { job, attempt, worker })).await
         {
-            return Some(failure(error.into()));
+            return failure(error.into());
         }
-        Some(answer)
+        answer
     }
 
     async fn answer_offer(&self, offer: Offer) -> proto::FileReply {
@@ -97,13 +109,17 @@ impl Files {
         let is_registered = self.0.client.read(|state| state.worker(offer.save.worker).is_some());
         // A final answer needs a current state.
         if is_new() != Ok(true) && (!is_registered || self.catch_up().await.is_err()) {
-            return reply("failed", "the node is not up to date");
+            return reply(FAILED, "the node is not up to date");
         }
         match is_new() {
-            Ok(true) => self.await_copy(offer).await.unwrap_or_else(|| reply("copying", "")),
-            Ok(false) => reply("", ""),
-            Err(why) => reply(REFUSED, why),
+            Ok(true) => {}
+            Ok(false) => return reply("", ""),
+            Err(why) => return reply(REFUSED, why),
         }
+        let Save { job, attempt, worker, number, .. } = offer.save;
+        let files = self.clone();
+        let copy = async move { files.copy_checkpoint(offer).await.map_or_else(failure, |()| reply("", "")) };
+        self.await_copy((worker, job, attempt, number), copy).await
     }
 
     /// Counts a failed save, and records it with its job. False if a repeat may help.
@@ -126,7 +142,7 @@ impl Files {
     }
 
     /// Records that the last save of a run's attempt has failed. False if a repeat may help.
-    async fn note_unsaved(&self, job: JobId, unsaved: Unsaved, why: String) -> bool {
+    pub(super) async fn note_unsaved(&self, job: JobId, unsaved: Unsaved, why: String) -> bool {
         let Unsaved { of: (attempt, number), worker, .. } = unsaved;
         if self.0.client.read(|state| state.worker(worker).is_none()) || self.catch_up().await.is_err() {
             return false;
@@ -143,31 +159,40 @@ impl Files {
             || self.commit(command(SaveCommand::LastFailed { job, unsaved, why })).await.is_ok()
     }
 
-    async fn await_copy(&self, offer: Offer) -> Option<proto::FileReply> {
-        let mut outcome = self.begin_copy(offer)?;
-        timeout(ANSWER_AFTER, outcome.wait_for(Option::is_some)).await.ok()?.ok()?.clone()
+    /// Runs `copy` in the background, unless one with this key is under way.
+    pub(super) async fn await_copy(
+        &self,
+        key: SaveKey,
+        copy: impl Future<Output = proto::FileReply> + Send + 'static,
+    ) -> proto::FileReply {
+        let answer = async {
+            let mut outcome = self.begin_copy(key, copy)?;
+            timeout(ANSWER_AFTER, outcome.wait_for(Option::is_some)).await.ok()?.ok()?.clone()
+        };
+        answer.await.unwrap_or_else(|| reply(COPYING, ""))
     }
 
     /// `None` while too many copies are under way.
-    fn begin_copy(&self, offer: Offer) -> Option<Outcome> {
-        let save = offer.save;
-        let key = (save.worker, save.job, save.attempt, save.number);
+    fn begin_copy(
+        &self,
+        key: SaveKey,
+        copy: impl Future<Output = proto::FileReply> + Send + 'static,
+    ) -> Option<Outcome> {
         let mut copies = self.0.saves.0.lock();
         if let Some(outcome) = copies.get(&key) {
             return Some(outcome.clone());
         }
-        let of_worker = copies.keys().filter(|(worker, ..)| *worker == save.worker).count();
+        let of_worker = copies.keys().filter(|(worker, ..)| *worker == key.0).count();
         if copies.len() >= COPIES_MAX || of_worker >= WORKER_COPIES_MAX {
             return None;
         }
         let (files, (sender, outcome)) = (self.clone(), watch::channel(None));
         copies.insert(key, outcome.clone());
         self.0.tasks.spawn_until_stopped("files-checkpoint", async move {
-            let copied = files.copy_checkpoint(offer).await;
-            let is_stored = copied.is_ok();
-            metrics::checkpoints("stored", is_stored.into());
-            sender.send_replace(Some(copied.map_or_else(failure, |()| reply("", ""))));
-            if !is_stored {
+            let answer = copy.await;
+            let has_failed = [FAILED, REFUSED].contains(&answer.code.as_str());
+            sender.send_replace(Some(answer));
+            if has_failed {
                 sleep(ERROR_KEPT).await;
             }
             files.0.saves.0.lock().remove(&key);
@@ -176,30 +201,46 @@ impl Files {
     }
 
     async fn copy_checkpoint(&self, Offer { save, parts, left_out }: Offer) -> Result<(), Failure> {
-        let whole = |content| command(SaveCommand::Whole { save, content, left_out: left_out.clone() });
-        if parts.is_empty() {
-            return self.copy_from(save.worker, save.file, |copies| whole(Content::One(copies))).await;
-        }
         let lacking =
             |state: &State| Some(state.lacking_parts(state.job(save.job)?, (save.attempt, save.number), &parts));
-        for part in self.0.client.read(lacking).unwrap_or_default() {
-            self.copy_from(save.worker, part, |copies| command(SaveCommand::Part { save, part, copies })).await?;
-        }
-        if save.file.size > self.0.client.read(|state| state.files().quotas().file_bytes) {
-            return Ok(self.commit(whole(Content::Parts(parts))).await?);
-        }
-        if self.digest_of_parts(&save, &parts).await? != save.file.sha256 {
-            return Err(invalid("the parts do not have the checkpoint's digest").into());
-        }
-        Ok(self.commit(whole(Content::VerifiedParts(parts))).await?)
+        let lacking = self.0.client.read(lacking).unwrap_or_default();
+        let of_part = |part, copies| command(SaveCommand::Part { save, part, copies });
+        let of_whole = |content| command(SaveCommand::Whole { save, content, left_out: left_out.clone() });
+        self.copy_archive((save.worker, save.job), save.file, &parts, &lacking, of_part, of_whole).await
     }
 
-    async fn digest_of_parts(&self, save: &Save, parts: &[FileRef]) -> Result<Digest, Error> {
+    /// Copies the `lacking` ones of its parts, or the whole file if it has none, and commits a command for each step.
+    pub(super) async fn copy_archive(
+        &self,
+        (worker, job): (WorkerId, JobId),
+        file: FileRef,
+        parts: &[FileRef],
+        lacking: &[FileRef],
+        of_part: impl Fn(FileRef, Copies) -> FileCommand,
+        of_whole: impl Fn(Content) -> FileCommand,
+    ) -> Result<(), Failure> {
+        for &part in lacking {
+            self.copy_from(worker, part, |copies| of_part(part, copies)).await?;
+        }
+        if parts.is_empty() {
+            self.copy_from(worker, file, |copies| of_whole(Content::One(copies))).await?;
+        } else if file.size > self.0.client.read(|state| state.files().quotas().file_bytes) {
+            self.commit(of_whole(Content::Parts(parts.to_vec()))).await?;
+        } else if self.digest_of_parts(job, file.size, parts).await? == file.sha256 {
+            self.commit(of_whole(Content::VerifiedParts(parts.to_vec()))).await?;
+        } else {
+            return Err(invalid("the parts do not have the checkpoint's digest").into());
+        }
+        metrics::checkpoints("stored", 1);
+        Ok(())
+    }
+
+    async fn digest_of_parts(&self, job: JobId, size: u64, parts: &[FileRef]) -> Result<Digest, Error> {
         // This also bounds what a worker can make the node read.
-        if parts.iter().map(|part| part.size).fold(0, u64::saturating_add) != save.file.size {
+        if parts.iter().map(|part| part.size).fold(0, u64::saturating_add) != size {
             return Err(invalid("the parts do not fit the checkpoint"));
         }
-        let source = self.0.client.read(|state| Some(state.job(save.job)?.source)).ok_or(invalid(ATTEMPT_ENDED))?;
+        let source = self.0.client.read(|state| Some(state.job(job)?.source)).ok_or(invalid(ATTEMPT_ENDED))?;
         let mut hasher = Hasher::default();
         for &FileRef { sha256, size } in parts {
             let key = FileKey::of(source, sha256);
@@ -236,23 +277,23 @@ fn command(command: SaveCommand) -> FileCommand {
     FileCommand::Checkpoint(command.into())
 }
 
-fn failure(failure: Failure) -> proto::FileReply {
+pub(super) fn failure(failure: Failure) -> proto::FileReply {
     match failure {
         // An older checkpoint had the part, and has been evicted meanwhile.
-        Failure::Store(error @ Error::Refused(Rejection::File(FileError::Missing { .. }))) => reply("failed", error),
+        Failure::Store(error @ Error::Refused(Rejection::File(FileError::Missing { .. }))) => reply(FAILED, error),
         Failure::Store(Error::Refused(Rejection::File(error))) => reply(REFUSED, with_fix(&error)),
         Failure::Store(error @ Error::Refused(_)) => reply(REFUSED, error),
-        Failure::Store(error @ Error::NoRoom(_)) => reply("failed", format!("{error}; the operator must free space")),
-        Failure::Store(error) => reply("failed", error),
-        Failure::Attempt(_, why) => reply("failed", why),
+        Failure::Store(error @ Error::NoRoom(_)) => reply(FAILED, format!("{error}; the operator must free space")),
+        Failure::Store(error) => reply(FAILED, error),
+        Failure::Attempt(_, why) => reply(FAILED, why),
     }
 }
 
-fn with_fix(error: &FileError) -> String {
+pub(super) fn with_fix(error: &FileError) -> String {
     let fix = match error {
         FileError::TooLarge { .. } => "; ask the operator for a higher files.max_file_mb",
         FileError::Full { .. } | FileError::OwnerFull { .. } => {
-            "; remove files with `file remove`, or ask the operator for a higher files.store_mb"
+            "; fetch or remove runs and files, or ask the operator for a higher files.store_mb"
         }
         _ => "",
     };
@@ -265,17 +306,26 @@ fn is_new(state: &State, Offer { save, parts, .. }: &Offer, now: ciro_domain::Ti
     if !job.wants(save, now)? {
         return Ok(false);
     }
-    let key = FileKey::of(job.source, save.file.sha256);
-    let room = if parts.is_empty() {
-        state.room_for_file(key, save.file.size)
-    } else {
-        let lacking = state.lacking_parts(job, (save.attempt, save.number), parts);
-        let new = lacking.iter().filter(|part| state.files().get(&key.beside(part)).is_none());
-        let (sizes, limit) = (new.map(|part| part.size), state.files().quotas().file_bytes);
-        match parts.iter().find(|part| part.size > limit) {
-            Some(part) => Err(FileError::TooLarge { size: part.size, limit }),
-            None => state.room_for_bytes(key.owner, sizes.fold(0, u64::saturating_add)),
-        }
-    };
-    room.map(|_| true).map_err(|error| with_fix(&error))
+    let lacking = state.lacking_parts(job, (save.attempt, save.number), parts);
+    room_for(state, job, save.file, parts, &lacking).map(|()| true).map_err(|error| with_fix(&error))
+}
+
+/// Fails unless the store has room for an archive that it lacks these parts of.
+pub(super) fn room_for(
+    state: &State,
+    job: &Job,
+    file: FileRef,
+    parts: &[FileRef],
+    lacking: &[FileRef],
+) -> Result<(), FileError> {
+    let key = FileKey::of(job.source, file.sha256);
+    if parts.is_empty() {
+        return state.room_for_file(key, file.size).map(drop);
+    }
+    let limit = state.files().quotas().file_bytes;
+    if let Some(part) = parts.iter().find(|part| part.size > limit) {
+        return Err(FileError::TooLarge { size: part.size, limit });
+    }
+    let new = lacking.iter().filter(|part| state.files().get(&key.beside(part)).is_none());
+    state.room_for_bytes(key.owner, new.map(|part| part.size).fold(0, u64::saturating_add)).map(drop)
 }

@@ -21,6 +21,7 @@ mod directory;
 mod disk;
 mod download;
 mod inventory;
+mod last_saves;
 mod leader_duties;
 mod outputs;
 mod quotas;

@@ -207,6 +207,15 @@ impl Files {
     /// The bytes are fetched also if this node has them for another owner, since a digest proves nothing.
     async fn store_output(&self, result: &Complete, key: FileKey, is_fetched: &mut bool) -> Result<(), Failure> {
         let (job, attempt, file) = (result.job, result.attempt, FileRef { sha256: key.sha256, size: result.kept_size });
+        // The result of a small run is its last save, which may have parts.
+        let is_saved = |state: &State| {
+            let has_entry = state.files().get(&key).is_some_and(|entry| entry.size == file.size);
+            has_entry && state.job(job).is_some_and(|job| job.has_saved_archive(file.sha256))
+        };
+        if self.0.client.read(is_saved) {
+            self.commit(FileCommand::Renew { key, kind: Kind::Output }).await?;
+            return Ok(self.commit(FileCommand::AcceptOutput { job, attempt, copies: None }).await?);
+        }
         if self.renew(key, file.size, Kind::Output).await? {
             return Ok(self.commit(FileCommand::AcceptOutput { job, attempt, copies: None }).await?);
         }

@@ -2,18 +2,16 @@
 //!
 //! Reputations drift back to their initial value, and bans end, by the log's clock, which only moves with log entries.
 //! On an idle cluster this duty writes an empty entry at the end of a ban or a month, when a token expires, and once an
-//! hour, so that a node which starts can tell how long the cluster was stopped. A new cluster that requires tokens gets
-//! its first entry here, if nothing else is written.
+//! hour, so that a stop of the cluster can be told from an idle time. A new cluster that requires tokens gets its first
+//! entry here, if nothing else is written.
 
 use std::time::Duration;
 
 use ciro_consensus as consensus;
 use ciro_domain::State;
+use ciro_domain::files::IDLE_MS;
 
 use super::{COMMIT_LIMIT, Options, PeriodicDuty, TermContext};
-
-/// The longest time between two log entries.
-const IDLE_MS: u64 = 3_600_000;
 
 pub(super) struct LogTick;
 

@@ -70,5 +70,6 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
     }
     extensions.extend((submission.resumable == Some(false)).then_some(JobExtension::NotResumable));
     extensions.extend((submission.preemptible == Some(true)).then_some(JobExtension::Preemptible));
+    extensions.extend((submission.confirms_fetch == Some(true)).then_some(JobExtension::ConfirmsFetch));
     Ok(extensions)
 }

@@ -19,6 +19,7 @@ pub const RULES: &[Rule] = &[
     SAVE_GRACE.needs(SAVE_EVERY, "save_grace_secs needs save_every_secs"),
     NOT_RESUMABLE.needs(SAVE_EVERY, "resumable cannot be false without save_every_secs"),
     RUN.needs(SAVE_EVERY, "run needs save_every_secs"),
+    CONFIRMS_FETCH.needs(RUN, "confirms_fetch needs run"),
     PREEMPTIBLE
         .needs(SAVE_EVERY, "preemptible needs save_every_secs, and a program that continues from its checkpoint"),
     PREEMPTIBLE.excludes(NOT_RESUMABLE, "preemptible cannot be combined with resumable: false"),
@@ -88,6 +89,7 @@ const JUDGE_TYPE: Term = term("`check.type`", |job| job.check.as_ref().is_some_a
 const KEEP_WARM: Term = term("`keep_warm_secs`", |job| job.keep_warm_secs.is_some());
 const MAX_PRICE: Term = term("`max_price`", |job| job.max_price.is_some());
 const METERED: Term = term("`metered`", |job| job.metered == Some(true));
+const CONFIRMS_FETCH: Term = term("`confirms_fetch`", |job| job.confirms_fetch == Some(true));
 const DEADLINE: Term = term("`deadline`", |job| job.deadline.is_some());
 const MODEL: Term = term("`model`", |job| job.model.is_some());
 const MODEL_LIMITS: Term = term("`model_limits`", |job| job.model_limits.is_some());
@@ -210,6 +212,7 @@ mod tests {
             (json!({"save_grace_secs": 1}), "save_grace_secs"),
             (json!({"resumable": false}), "resumable"),
             (json!({"run": {"project": "a", "command": "b"}}), "run"),
+            (json!({"confirms_fetch": true}), "confirms_fetch"),
             (json!({"preemptible": true}), "preemptible"),
             (json!({"preemptible": true, "save_every_secs": 1, "resumable": false}), "preemptible"),
             (json!({"preemptible": true, "save_every_secs": 1, "deadline": "2100-01-01T00:00:00Z"}), "preemptible"),

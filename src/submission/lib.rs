@@ -208,6 +208,8 @@ pub struct Submission {
     pub preemptible: Option<bool>,
     #[serde(default, deserialize_with = "decode::object")]
     pub run: Option<RunDto>,
+    /// The files of the run stay until POST /jobs/{id}/fetched confirms them. This has no effect without a token.
+    pub confirms_fetch: Option<bool>,
     pub ssh: Option<ssh::SshDto>,
     /// Uploaded files that the job only reads. A name such as `model/part-1.bin` adds a file to the archive `model`.
     #[schema(max_items = 512)]

@@ -133,6 +133,8 @@ impl Submission {
             E::Stages(all) => self.stages = Some(all.iter().map(super::stages::StageDto::of).collect()),
             E::SplitCheckpoint | E::SaveNotes(_) | E::SharedUris(_) | E::CallsNotes(_) | E::FailedParents(_) => {}
             E::Run(labels) => self.run = Some(super::RunDto::of(labels)),
+            // Whoever submits the job again has promised nothing.
+            E::ConfirmsFetch | E::LastSaves(_) | E::FilesReleased(_) => {}
             E::NotResumable => self.resumable = Some(false),
             E::Preemptible => self.preemptible = Some(true),
             E::Ssh(ssh) => self.ssh = Some(super::ssh::SshDto::of(*ssh)),

@@ -68,6 +68,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
             .map(|from| CheckpointDto { sha256: from.sha256().to_owned(), size: Int(from.size().into()) }),
         resumable: job.resumable,
         preemptible: job.preemptible,
+        confirms_fetch: None,
         ssh: job.ssh.map(super::ssh::SshDto),
         run: job.run.map(|run| super::RunDto { project: run.project().to_owned(), command: run.command().to_owned() }),
         shared: Some(job.shared.into_iter().map(attachment).collect()),

@@ -7,7 +7,7 @@
 //! Invariants
 //!
 //! * Input and output are bounded before they are held in memory.
-//! * Every attempt has its own directory, which is removed with it.
+//! * Every attempt has its own directory, which is removed with it. Only a run's [last save](last_save) stays.
 //! * When [`Executor::run`] returns, no process and no container of the attempt is left, unless it is [kept](warm).
 //! * An output is returned only if no process that may have had a part of it was ended.
 
@@ -19,6 +19,7 @@ mod extras;
 mod failure;
 mod http;
 mod job_processes;
+mod last_save;
 mod orphans;
 mod output;
 mod pausable;
@@ -27,6 +28,7 @@ mod process;
 mod procfs;
 mod progress;
 mod requested_save;
+mod run_result;
 mod saver;
 mod secrets;
 mod shared_tree;
@@ -43,15 +45,17 @@ pub use entrance::{Entrance, SshServer};
 pub use extras::{ClientVariables, Extras};
 pub use failure::{Failure, FailureScope};
 pub use http::{ModelRules, Offer, Served, Server};
+pub use last_save::{End, LastSave, Record};
 pub use output::OutputPolicy;
 pub use process::Program;
 pub use requested_save::{RequestedSave, SaveState};
-pub use saver::{Checkpoint, Destination, Occasion, Outcome, Saved};
+pub(crate) use saver::NO_ROOM as NO_ROOM_FOR_COPY;
+pub use saver::{Checkpoint, CopyRoom, Destination, Ended, Occasion, Outcome, Saved};
 pub use shared_tree::SharedTree;
 pub use warm::{KeepWarm, KeptProcesses, WarmLimits};
 pub use wasm::Sandbox;
-pub use workspace::Workspace;
 pub(crate) use workspace::remove as remove_tree;
+pub use workspace::{Workspace, work_directory};
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -315,6 +319,11 @@ impl Executor {
             }
         }
         (served, types)
+    }
+
+    /// Whether no container of an earlier process can still run.
+    pub(crate) fn are_old_containers_removed(&self) -> bool {
+        self.any_container_type().is_none_or(|container| container.engine.are_old_containers_removed())
     }
 
     /// All such types share their engine and their images.

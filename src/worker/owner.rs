@@ -4,6 +4,7 @@ pub(crate) mod activity;
 pub mod control;
 pub(crate) mod gate;
 pub mod hours;
+pub mod kept_saves;
 pub(crate) mod monitor;
 pub mod status;
 pub mod survey;

@@ -24,12 +24,13 @@ use tracing::{info, warn};
 
 use super::executor::{Action, Workspace};
 use super::machine::Gauge;
-use super::start::{Resources, lock, mesh_options, with_network, work_directory};
+use super::start::{Resources, lock, mesh_options, with_network};
 use super::{Error, Settings};
 use crate::attempts::running_attempts::RunningAttempts;
 use crate::cluster::coordinators::Coordinators;
 use crate::cluster::outbox::Outbox;
 use crate::config::args;
+use crate::executor::work_directory;
 use crate::files::stores::{Stores, open_stores};
 use crate::owner::monitor::Monitor;
 

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::agent::{Agent, AgentInputs, Parts};
-use super::executor::{self, Action, Executor, Workspace};
+use super::executor::{self, Action, Executor, LastSave, Workspace, work_directory};
 use super::machine::Gauge;
 use super::{Error, Settings};
 use crate::attempts::attempt::{AttemptRunner, interrupted};
@@ -249,10 +249,6 @@ pub async fn clear_caches(data_dir: &Path) -> Result<(), Error> {
     disk::remove_caches(data_dir).map_err(|source| Error::File { path: data_dir.to_owned(), action: "clear", source })
 }
 
-pub(super) fn work_directory(data_dir: &Path) -> PathBuf {
-    data_dir.join("work")
-}
-
 /// Locks a data directory, so that only one worker uses it. The lock is held until it is dropped.
 pub(super) async fn lock(directory: &Path) -> Result<Flock<File>, Error> {
     let path = directory.join("worker.lock");
@@ -304,8 +300,10 @@ async fn open(
     tasks.spawn_until_stopped("coordinators", coordinators.clone().keep(tasks.clone()));
     let follow = moving::follow(coordinators.clone(), settings.hosts.clone(), moves, mesh.0.clone());
     tasks.spawn_until_stopped("hosts", follow);
+    let work = work_directory(&directory);
     let (stores, gauge) = (open_stores(&settings, tasks)?, Gauge::new(directory));
-    let last_saves = stores.checkpoints.last_saves();
+    stores.checkpoints.migrate_last_saves(&work, &stores.output_policy.blobs);
+    let last_saves = LastSave::all(&work);
     last_saves.iter().for_each(|last_save| outbox.hold(last_save.key));
     let (detected, gpus) = watch::channel(settings.gpus.clone());
     let [own, resting] = [(); 2].map(|()| Arc::clone(&monitor));
@@ -324,10 +322,7 @@ async fn open(
         gpus,
     };
     let worker = resources.start(settings, mesh, tasks);
-    for last_save in last_saves {
-        let runner = Arc::clone(&worker.agent.parts.attempt_runner);
-        tasks.spawn_until_stopped("last save", async move { runner.deliver(last_save).await });
-    }
+    last_saves.into_iter().for_each(|last_save| worker.agent.parts.attempt_runner.deliver_again(last_save));
     Ok(worker)
 }
 

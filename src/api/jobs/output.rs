@@ -74,14 +74,23 @@ impl Output {
 /// Like a checkpoint, it is only for the job's client.
 pub async fn get_kept(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
+    let attempt = request.integer("attempt").and_then(|attempt| u32::try_from(attempt).ok());
     let kept = |_: &State, job: &Job| {
-        let unsaved = job.spec.unsaved().filter(|_| Owner::of(job.source) == Owner::of(request.caller.source))?;
-        let workers = vec![unsaved.worker];
-        Some(Output { content: unsaved.kept?, inline: None, stored: None, workers, counts_on_workers: true })
+        let is_own = Owner::of(job.source) == Owner::of(request.caller.source);
+        let (content, worker) = kept_save(job, attempt).filter(|_| is_own)?;
+        Some(Output { content, inline: None, stored: None, workers: vec![worker], counts_on_workers: true })
     };
     let unknown = || Problem::new(Code::UnknownFile, format!("no worker keeps a save of job {id} for this client"));
     let output = read_any_job(&api, id, kept).await?.0.ok_or_else(unknown)?;
     download::answer(&request, output.content, async |range| from_workers(&api, &request, &output, range).await).await
+}
+
+fn kept_save(job: &Job, attempt: Option<u32>) -> Option<(FileRef, WorkerId)> {
+    if let Some(save) = job.spec.last_save(attempt.unwrap_or(job.attempt)) {
+        return save.is_on_worker().then_some((save.offer.file, save.offer.worker));
+    }
+    let unsaved = job.spec.unsaved().filter(|unsaved| attempt.is_none_or(|attempt| attempt == unsaved.of.0))?;
+    Some((unsaved.kept?, unsaved.worker))
 }
 
 fn workers_with_output(job: &Job, outcome: &Outcome) -> Vec<WorkerId> {

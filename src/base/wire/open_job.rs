@@ -41,6 +41,7 @@ pub fn open_job(job: &Job, now: Timestamp) -> proto::OpenJob {
         image: job.spec.container().map(|container| container.image.clone()).unwrap_or_default(),
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
         save_every_secs: job.spec.save_every_secs().unwrap_or(0),
+        is_run: job.spec.is_run(),
         checkpoint_size: job.spec.start_checkpoint().map_or(0, |file| file.size),
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn with_links(tree: &Listing, outside: &Path, rng: &mut StdRng) -> te
     root
 }
 
-fn written(tree: &Listing, rng: &mut StdRng) -> tempfile::TempDir {
+pub(crate) fn written(tree: &Listing, rng: &mut StdRng) -> tempfile::TempDir {
     let (root, mut entries) = (tempfile::tempdir().unwrap(), tree.iter().collect::<Vec<_>>());
     entries.shuffle(rng);
     for (name, content) in entries {

@@ -18,7 +18,7 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{FileExt as _, symlink};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, symlink};
 use std::path::{Component, Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
@@ -27,7 +27,8 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 
-use crate::archive::{self, ENTRIES_MAX, Error, Limits, PATH_MAX, at};
+use crate::archive::{self, Content, ENTRIES_MAX, Error, Limits, PATH_MAX, at};
+use crate::outputs::Tree;
 
 const MAGIC: &[u8; 8] = b"ciro-ls1";
 const FOOTER_BYTES: usize = 16;
@@ -63,7 +64,7 @@ pub fn restore(archive: &Path, root: &Path, stop: &AtomicBool) -> Result<(), Err
     Ok(())
 }
 
-/// Whether a file ends as a checkpoint does. The archive of a result never does.
+/// Whether a file ends as a checkpoint does.
 pub fn is_checkpoint(archive: &Path) -> bool {
     let read_end = || {
         let (file, mut end) = (File::open(archive)?, [0; MAGIC.len()]);
@@ -74,6 +75,23 @@ pub fn is_checkpoint(archive: &Path) -> bool {
 }
 
 impl List {
+    /// `time_of` has the time of a file, by its path. It is `None` for one that the archive lacks.
+    pub fn of_tree(root: &Path, tree: &Tree, time_of: impl Fn(&Path) -> Option<Time>) -> Result<Self, Error> {
+        let on_disk = |name: &Path| root.join(name).symlink_metadata().map(|about| modified(&about)).map_err(at(name));
+        let mut list = Self::default();
+        for (name, content) in tree.entries.iter().filter(|(name, _)| !tree.is_copy(name)) {
+            match content {
+                Content::File(path) => time_of(path).into_iter().for_each(|time| list.add(name, time)),
+                Content::Directory => list.add(name, on_disk(name)?),
+                Content::Text(_) => {}
+            }
+        }
+        for (name, target) in &tree.links {
+            list.add_link(name, on_disk(name)?, root.join(name).read_link().map_err(at(name))?, target);
+        }
+        Ok(list)
+    }
+
     pub fn add(&mut self, name: &Path, modified: Time) {
         self.0.push(Item { modified, name: name.to_owned(), target: None });
     }
@@ -165,6 +183,10 @@ impl List {
             let _ = utimensat(AT_FDCWD, &root.join(&item.name), &time, &time, UtimensatFlags::NoFollowSymlink);
         }
     }
+}
+
+pub(super) fn modified(about: &fs::Metadata) -> Time {
+    (about.mtime(), about.mtime_nsec())
 }
 
 fn stays_inside(link: &Path, target: &Path) -> bool {

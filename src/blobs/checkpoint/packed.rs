@@ -1,4 +1,5 @@
-//! The archive of a checkpoint. It is never written to a disk: its bytes come from the copies of the stage.
+//! The archive of a checkpoint. It is never written to a disk: its bytes come from the copies of the stage, or from a
+//! directory that no longer changes.
 //!
 //! An archive is cut into parts. The content of a large file begins a part and ends one, and the cuts within it follow
 //! from their offsets alone. So it gives the same parts in every checkpoint, whatever its name and its neighbours are, and
@@ -9,16 +10,19 @@ use std::fs::File;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt as _;
-use std::path::PathBuf;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ciro_base::hash::Hasher;
 use ciro_domain::files::{FileRef, PARTS_MAX};
+use nix::fcntl::OFlag;
 
 use super::copy::Copy;
-use crate::archive;
+use super::list::{List, modified};
+use crate::archive::{self, Content, Error, at};
 use crate::blob_store;
+use crate::outputs::Outputs;
 
 /// The least size of a large file, and of a full part, in bytes. Each part costs a sync and a log entry.
 const LARGE_BYTES: u64 = 1 << 20;
@@ -28,6 +32,8 @@ const PARTS_PER_DOUBLING: u64 = 4;
 /// How often both sizes are doubled for an archive that has too many parts.
 const DOUBLINGS_MAX: u32 = 24;
 const READ_BYTES: u64 = 1 << 20;
+/// With more files, one sync of the whole file system is faster than one of each.
+const SYNCED_FILES_MAX: usize = 100;
 
 #[derive(Debug)]
 pub struct Packed {
@@ -37,35 +43,75 @@ pub struct Packed {
     is_empty: bool,
 }
 
+pub(super) enum Entry {
+    Directory,
+    Copy(Arc<Copy>),
+    File { path: PathBuf, size: u64, is_executable: bool },
+    Text(String),
+}
+
 #[derive(Debug)]
 enum Segment {
     /// The header of a file with its size and executable bit, or of a directory.
     Head(PathBuf, Option<(u64, bool)>),
-    Content(Arc<Copy>),
+    Copy(Arc<Copy>),
+    File(Box<Path>),
     Zeros,
     Bytes(Vec<u8>),
 }
 
 impl Packed {
-    /// An entry without a copy is a directory. `list` follows the end of the archive.
-    pub(super) fn new(entries: impl Iterator<Item = (PathBuf, Option<Arc<Copy>>)>, list: Vec<u8>) -> Self {
+    /// The archive of a directory that no longer changes. It needs no room, and has a notice if it lacks something.
+    ///
+    /// # Errors
+    ///
+    /// The directory is gone or a link, or the disk has failed.
+    pub fn of_directory(outputs: &Outputs<'_>) -> Result<Self, Error> {
+        let tree = outputs.tree()?.with_notice();
+        let time_of = |path: &Path| path.symlink_metadata().ok().map(|about| modified(&about));
+        let list = List::of_tree(outputs.root, &tree, time_of)?.encode();
+        let mut entries = Vec::with_capacity(tree.entries.len());
+        for (name, content) in tree.entries {
+            let entry = match content {
+                Content::Directory => Entry::Directory,
+                Content::Text(text) => Entry::Text(text),
+                Content::File(path) => {
+                    let about = path.symlink_metadata().map_err(at(&name))?;
+                    Entry::File { path, size: about.len(), is_executable: about.mode() & 0o100 != 0 }
+                }
+            };
+            entries.push((name, entry));
+        }
+        Ok(Self::new(entries.into_iter(), list))
+    }
+
+    /// `list` follows the end of the archive.
+    pub(super) fn new(entries: impl Iterator<Item = (PathBuf, Entry)>, list: Vec<u8>) -> Self {
         let (mut packed, mut stamp) = (Self { segments: vec![], stamp: 0, is_empty: true }, DefaultHasher::new());
         packed.push(512, Segment::Bytes(archive::marker().as_bytes().to_vec()));
-        for (name, copy) in entries {
-            (&name, copy.as_ref().map(|copy| copy.number)).hash(&mut stamp);
-            packed.is_empty = false;
-            let file = copy.as_ref().map(|copy| (copy.size, copy.is_executable));
-            packed.push(archive::entry_bytes(&name, 0), Segment::Head(name, file));
-            if let Some(copy) = copy {
-                let padding = copy.size.next_multiple_of(512) - copy.size;
-                packed.push(copy.size, Segment::Content(copy));
-                packed.push(padding, Segment::Zeros);
-            }
+        for (name, entry) in entries {
+            let number = if let Entry::Copy(copy) = &entry { Some(copy.number) } else { None };
+            (&name, number).hash(&mut stamp);
+            packed.add(name, entry);
         }
         list.hash(&mut stamp);
         packed.push(2 * 512, Segment::Zeros);
         packed.push(list.len() as u64, Segment::Bytes(list));
         Self { stamp: stamp.finish(), ..packed }
+    }
+
+    fn add(&mut self, name: PathBuf, entry: Entry) {
+        let (file, content) = match entry {
+            Entry::Directory => (None, Segment::Zeros),
+            Entry::Copy(copy) => (Some((copy.size, copy.is_executable)), Segment::Copy(copy)),
+            Entry::File { path, size, is_executable } => (Some((size, is_executable)), Segment::File(path.into())),
+            Entry::Text(text) => (Some((text.len() as u64, false)), Segment::Bytes(text.into())),
+        };
+        let size = file.map_or(0, |(size, _)| size);
+        self.is_empty = false;
+        self.push(archive::entry_bytes(&name, 0), Segment::Head(name, file));
+        self.push(size, content);
+        self.push(size.next_multiple_of(512) - size, Segment::Zeros);
     }
 
     fn push(&mut self, size: u64, segment: Segment) {
@@ -87,6 +133,27 @@ impl Packed {
         self.is_empty
     }
 
+    /// Whether its stage has deleted the copies, so that it cannot be read any more.
+    pub fn is_released(&self) -> bool {
+        self.segments.iter().any(|(_, segment)| matches!(segment, Segment::Copy(copy) if copy.is_released()))
+    }
+
+    /// Makes the files of a [directory](Self::of_directory) outlast a power cut.
+    ///
+    /// # Errors
+    ///
+    /// The disk has failed.
+    pub fn sync(&self) -> io::Result<()> {
+        let files = self.segments.iter().filter_map(|(_, segment)| match segment {
+            Segment::File(path) => Some(path),
+            _ => None,
+        });
+        match Vec::from_iter(files).as_slice() {
+            many @ [first, ..] if many.len() > SYNCED_FILES_MAX => Ok(nix::unistd::syncfs(open(first)?)?),
+            few => few.iter().try_for_each(|path| open(path)?.sync_all()),
+        }
+    }
+
     /// # Errors
     ///
     /// The disk has failed.
@@ -101,8 +168,12 @@ impl Packed {
             let whole = match segment {
                 Segment::Head(name, file) => Cow::Owned(archive::head(name, *file)?),
                 Segment::Bytes(whole) => Cow::Borrowed(whole),
-                Segment::Content(copy) => {
-                    File::open(copy.path())?.read_exact_at(&mut bytes[filled..], from)?;
+                Segment::Copy(copy) => {
+                    open(&copy.path())?.read_exact_at(&mut bytes[filled..], from)?;
+                    continue;
+                }
+                Segment::File(path) => {
+                    open(path)?.read_exact_at(&mut bytes[filled..], from)?;
                     continue;
                 }
                 Segment::Zeros => continue,
@@ -155,4 +226,9 @@ impl Packed {
         }
         Ok((named(whole, self.size()), files))
     }
+}
+
+/// A job may have put a link or a pipe in the place of its file.
+pub(super) fn open(path: &Path) -> io::Result<File> {
+    File::options().read(true).custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits()).open(path)
 }

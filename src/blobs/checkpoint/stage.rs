@@ -5,25 +5,28 @@
 //! * A file is copied only if it has changed, and its earlier copy goes first unless an archive still reads it.
 //! * A file that is being rewritten keeps its earlier copy. Without one it is left out.
 //! * After the job's end, a copy is a hard link if the file system allows that. So the last save needs no room.
+//! * The copies can be [released](Stage::release) at any time. No later archive then lacks a file because of that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
-use nix::fcntl::OFlag;
 
 use super::copy::{Copy, Directory};
-use super::list::{List, Time};
+use super::list::{List, Time, modified};
 use super::open_files::OpenFiles;
-use super::packed::Packed;
+use super::packed::{Entry, Packed, open};
 use crate::archive::{self, Content, Error, at};
 use crate::outputs::{Outputs, Tree};
+
+/// A file that has lost this many bytes and a hundredth of its size may be half written. A smaller write is atomic.
+const SHRUNK_BYTES: u64 = 512;
 
 /// How a process has a file open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +49,18 @@ pub struct Stage {
     open_files: OpenFiles,
     copies_made: u64,
     has_job_ended: bool,
+    is_released: Arc<AtomicBool>,
+    /// The sizes of the files whose whole versions have no copy, by their paths.
+    uncopied: BTreeMap<PathBuf, u64>,
+}
+
+/// The room for the copies of a listing, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Need {
+    /// Beyond what the stage has now.
+    pub more: u64,
+    /// Of the job's largest file. It may write such a file again at any moment.
+    pub largest: u64,
 }
 
 struct Version {
@@ -81,6 +96,10 @@ impl Listing {
     pub fn left_out(&self) -> impl Iterator<Item = &PathBuf> {
         self.unfinished.iter().chain(&self.tree.lacking)
     }
+
+    fn is_unfinished(&self, path: &Path) -> bool {
+        path.strip_prefix(&self.root).is_ok_and(|name| self.unfinished.contains(name))
+    }
 }
 
 impl Stage {
@@ -91,9 +110,57 @@ impl Stage {
     /// The disk has failed.
     pub fn create(directory: PathBuf, interval: Duration) -> Result<Self, Error> {
         ciro_base::files::make_directory(&directory).map_err(at(&directory))?;
-        let (versions, looks, open_files) = Default::default();
-        let directory = Arc::new(Directory(directory));
-        Ok(Self { directory, interval, versions, looks, open_files, copies_made: 0, has_job_ended: false })
+        Ok(Self {
+            directory: Arc::new(Directory(directory)),
+            interval,
+            versions: BTreeMap::new(),
+            looks: BTreeMap::new(),
+            open_files: OpenFiles::default(),
+            copies_made: 0,
+            has_job_ended: false,
+            is_released: Arc::default(),
+            uncopied: BTreeMap::new(),
+        })
+    }
+
+    /// Deletes all copies, also those that an archive still reads.
+    pub fn release(&mut self) {
+        std::mem::take(&mut self.is_released).store(true, Ordering::Relaxed);
+        let versions = std::mem::take(&mut self.versions);
+        self.uncopied.extend(versions.into_iter().map(|(path, version)| (path, version.copy.size)));
+        for copy in fs::read_dir(&self.directory.0).into_iter().flatten().flatten() {
+            // What cannot be removed goes at the worker's next start.
+            let _ = fs::remove_file(copy.path());
+        }
+    }
+
+    /// In place of [`Self::pack`]: the files are not copied, and the stage gives up its room.
+    pub fn skip(&mut self, listing: &Listing) {
+        self.release();
+        self.uncopied.extend(listing.finished.iter().map(|(path, (about, _))| (path.clone(), about.len())));
+    }
+
+    pub fn need(&self, listing: &Listing) -> Need {
+        if self.has_job_ended {
+            return Need::default();
+        }
+        let sizes = || listing.finished.values().map(|(about, _)| about.len());
+        let replaced = self.versions.iter().filter(|(path, _)| !listing.is_unfinished(path));
+        let freed = replaced.map(|(_, version)| version.copy.size).fold(0, u64::saturating_add);
+        let more = sizes().fold(0, u64::saturating_add).saturating_sub(freed);
+        Need { more, largest: sizes().max().unwrap_or(0) }
+    }
+
+    /// The names of the files below `root` that are empty, or much smaller than their last whole versions.
+    pub fn shrunk_files(&self, root: &Path) -> BTreeSet<PathBuf> {
+        let copied = self.versions.iter().map(|(path, version)| (path, version.copy.size));
+        let sizes = copied.chain(self.uncopied.iter().map(|(path, size)| (path, *size)));
+        let has_shrunk = |(path, before): &(&PathBuf, u64)| {
+            let least_loss = (before / 100).max(SHRUNK_BYTES).min(*before).max(1);
+            path.symlink_metadata()
+                .is_ok_and(|about| about.is_file() && before.saturating_sub(about.len()) >= least_loss)
+        };
+        sizes.filter(has_shrunk).filter_map(|(path, _)| Some(path.strip_prefix(root).ok()?.to_owned())).collect()
     }
 
     /// The caller promises that nothing writes to the job's files any more.
@@ -131,11 +198,6 @@ impl Stage {
         Ok(Listing { root: outputs.root.to_owned(), tree, finished, unfinished })
     }
 
-    /// Whether the last checkpoint has the file with this path.
-    pub fn has_version_of(&self, path: &Path) -> bool {
-        self.versions.contains_key(path)
-    }
-
     fn is_being_rewritten(&mut self, path: &Path, about: &Metadata, writing: Option<Writing>) -> io::Result<bool> {
         let can_be_saved = match writing {
             Some(Writing::Plain) => self.has_only_grown(path, about)?,
@@ -170,19 +232,32 @@ impl Stage {
         Ok(false)
     }
 
-    /// Copies what has changed. The job must still be paused.
+    /// Copies what has changed. The job must still be paused. After an error, the stage has no copies.
     ///
     /// # Errors
     ///
-    /// The disk has failed, or the files have more than `max_bytes`.
+    /// The disk has failed, the files have more than `max_bytes`, or one that is being rewritten has lost its copy.
     pub fn pack(&mut self, listing: &Listing, max_bytes: u64, stop: &AtomicBool) -> Result<Packed, Error> {
-        let Listing { root, tree, finished, unfinished } = listing;
+        let had_content = |name: &&PathBuf| self.uncopied.get(&listing.root.join(name)).is_some_and(|size| *size > 0);
+        if let Some(name) = listing.unfinished.iter().find(had_content) {
+            return Err(Error::Changed(name.clone()));
+        }
+        let packed = self.copy_changed(listing, max_bytes, stop);
+        match packed {
+            Ok(_) => self.uncopied.clear(),
+            Err(_) => self.skip(listing),
+        }
+        packed
+    }
+
+    fn copy_changed(&mut self, listing: &Listing, max_bytes: u64, stop: &AtomicBool) -> Result<Packed, Error> {
+        let Listing { root, tree, finished, .. } = listing;
         if finished.values().map(|(about, _)| about.len()).fold(0, u64::saturating_add) > max_bytes {
             return Err(Error::TooLarge(max_bytes));
         }
         self.versions.retain(|path, version| match finished.get(path) {
             Some((about, is_open)) => !is_open && version.stamp == Some(stamp(about)),
-            None => path.strip_prefix(root).is_ok_and(|name| unfinished.contains(name)),
+            None => listing.is_unfinished(path),
         });
         for (path, (about, is_open)) in finished {
             if !self.versions.contains_key(path) {
@@ -192,31 +267,18 @@ impl Stage {
             }
         }
         let entries = tree.entries.iter().filter_map(|(name, content)| match content {
-            Content::File(path) => Some((name.clone(), Some(Arc::clone(&self.versions.get(path)?.copy)))),
-            _ => Some((name.clone(), None)),
+            Content::File(path) => Some((name.clone(), Entry::Copy(Arc::clone(&self.versions.get(path)?.copy)))),
+            _ => Some((name.clone(), Entry::Directory)),
         });
-        Ok(Packed::new(entries, self.list_of(listing)?.encode()))
-    }
-
-    fn list_of(&self, Listing { root, tree, .. }: &Listing) -> Result<List, Error> {
-        let on_disk = |name: &Path| root.join(name).symlink_metadata().map(|about| modified(&about)).map_err(at(name));
-        let mut list = List::default();
-        for (name, content) in tree.entries.iter().filter(|(name, _)| !tree.is_copy(name)) {
-            match content {
-                Content::File(path) => self.versions.get(path).iter().for_each(|it| list.add(name, it.modified)),
-                _ => list.add(name, on_disk(name)?),
-            }
-        }
-        for (name, target) in &tree.links {
-            list.add_link(name, on_disk(name)?, root.join(name).read_link().map_err(at(name))?, target);
-        }
-        Ok(list)
+        let list = List::of_tree(root, tree, |path| Some(self.versions.get(path)?.modified))?;
+        Ok(Packed::new(entries, list.encode()))
     }
 
     fn copy(&mut self, path: &Path, about: &Metadata, stop: &AtomicBool) -> io::Result<Arc<Copy>> {
         self.copies_made += 1;
         let (directory, is_executable) = (Arc::clone(&self.directory), about.mode() & 0o100 != 0);
-        let copy = Copy { directory, number: self.copies_made, size: about.len(), is_executable };
+        let is_released = Arc::clone(&self.is_released);
+        let copy = Copy { directory, number: self.copies_made, size: about.len(), is_executable, is_released };
         if self.has_job_ended && link(path, about, &copy.path())? {
             return Ok(Arc::new(copy));
         }
@@ -240,17 +302,9 @@ fn link(path: &Path, listed: &Metadata, to: &Path) -> io::Result<bool> {
     fs::remove_file(to).map(|()| false)
 }
 
-fn open(path: &Path) -> io::Result<File> {
-    File::options().read(true).custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits()).open(path)
-}
-
 /// The digest of the first `size` bytes of a file.
 fn digest(path: &Path, size: u64) -> io::Result<blake3::Hash> {
     Ok(blake3::Hasher::new().update_reader(open(path)?.take(size))?.finalize())
-}
-
-fn modified(about: &Metadata) -> Time {
-    (about.mtime(), about.mtime_nsec())
 }
 
 fn stamp(about: &Metadata) -> Stamp {

@@ -18,7 +18,7 @@ use rand::seq::IndexedRandom as _;
 use tempfile::{TempDir, tempdir};
 
 use super::*;
-use crate::archive::tests::{archive_of, random_tree, seeds, unpacked, with_links};
+use crate::archive::tests::{archive_of, random_tree, seeds, unpacked, with_links, written};
 use crate::outputs::{NOTICE, Omitted, Outputs};
 
 static GO: AtomicBool = AtomicBool::new(false);
@@ -89,6 +89,34 @@ fn only_the_save_after_the_end_takes_no_room_and_it_outlives_the_jobs_directory(
     drop(job.root);
     let model = |packed| unpacked(&bytes(packed)).unwrap().remove(Path::new("model")).unwrap().unwrap().0;
     assert_eq!([model(&earlier), model(&last)], [&b"first"[..], b"first and last"]);
+}
+
+#[test]
+fn the_archive_of_a_directory_is_that_of_its_copies() {
+    for mut rng in seeds(20) {
+        let mut job = Job::new(written(&random_tree(&mut rng), &mut rng), Duration::from_secs(60));
+        let (root, seen_as) = (job.root.path(), Path::new("/work/outputs"));
+        let outputs = Outputs { root, seen_as, max_bytes: u64::MAX, leaves_out_large: false, omitted: &job.omitted };
+        let in_place = Packed::of_directory(&outputs).unwrap();
+        assert!(bytes(&in_place) == bytes(&job.pack(&[]).0));
+    }
+}
+
+#[test]
+fn released_copies_free_their_room_and_no_later_save_lacks_a_file_because_of_that() {
+    let mut job = Job::new(tempdir().unwrap(), Duration::from_secs(60));
+    job.append("model", &"1".repeat(4_000));
+    let on_its_way = job.pack(&[]).0;
+    job.stage.release();
+    assert!(on_its_way.is_released() && job.staged_bytes() == 0);
+
+    fs::write(job.path("model"), "half").unwrap();
+    let (root, seen_as) = (job.root.path(), Path::new("/work/outputs"));
+    assert_eq!(job.stage.shrunk_files(root), [PathBuf::from("model")].into());
+    let outputs = Outputs { root, seen_as, max_bytes: u64::MAX, leaves_out_large: false, omitted: &job.omitted };
+    let listing = job.stage.list(&outputs, |_, _| Some(Writing::Plain)).unwrap();
+    assert!(job.stage.pack(&listing, u64::MAX, &GO).is_err(), "the file is being rewritten");
+    assert!(!job.pack(&[]).0.is_released() && job.staged_bytes() == 4);
 }
 
 /// Restores into `outputs` of a new directory, and checks that nothing else was written and no link leads outside.
@@ -244,8 +272,14 @@ fn the_cuts_of_a_large_file_stay_while_it_and_its_neighbours_grow() {
     const MIB: u64 = 1 << 20;
     let directory = Arc::new(copy::Directory(tempdir().unwrap().path().to_owned()));
     let lengths = |sizes: &[u64]| -> Vec<u64> {
-        let copy = |size| copy::Copy { directory: Arc::clone(&directory), number: 0, size, is_executable: false };
-        let entries = sizes.iter().map(|size| (PathBuf::from("file"), Some(Arc::new(copy(*size)))));
+        let copy = |size| copy::Copy {
+            directory: Arc::clone(&directory),
+            number: 0,
+            size,
+            is_executable: false,
+            is_released: Arc::default(),
+        };
+        let entries = sizes.iter().map(|size| (PathBuf::from("file"), packed::Entry::Copy(Arc::new(copy(*size)))));
         Packed::new(entries, vec![]).cut(2 << 30).iter().map(|part| part.end - part.start).collect()
     };
     let unchanged = [1_000_000_000, 5 * MIB, 50 * MIB];

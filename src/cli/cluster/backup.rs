@@ -15,7 +15,7 @@ use tokio::io::AsyncWriteExt;
 use super::backup_file::{BackupFile, is_stream};
 use crate::Remote;
 use crate::connection::client::Client;
-use crate::error::{Failure, Kind, cannot};
+use crate::error::{Failure, Kind, cannot, printable};
 use crate::terminal::output;
 use crate::terminal::output::say;
 
@@ -113,6 +113,9 @@ pub(crate) fn open(file: &BackupFile) -> Result<Backup, Failure> {
             counted(lost, "segment")
         ));
     }
+    for name in backup.state.names_of_kept_saves() {
+        say(&printable(&format!("warning: the backup lacks the last save of {name}: only that worker has it")));
+    }
     Ok(backup)
 }
 
@@ -173,6 +176,7 @@ fn summary_of(backup: &Backup) -> Value {
         "chain_epoch": header.chain_epoch,
         "lost_segments": header.lost_segments,
         "files": {"included": included, "lacking": lacking},
+        "only_on_workers": backup.state.names_of_kept_saves(),
         "bytes": backup.written.bytes,
         "sha256": hex::encode(backup.written.sha256.0),
         "members": header.members,

@@ -1,12 +1,12 @@
 //! The questions before a command takes away access or running work.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::IsTerminal as _;
 
 use ciro_bodies::job::JobList;
 
 use crate::connection::client::{Client, fresh};
 use crate::error::{Failure, printable};
-use crate::terminal::output::say;
+use crate::terminal::output::{is_answered_yes, say};
 
 /// Warns if one of these workers runs a job now. A person at a terminal is asked too, but a script is not.
 pub(super) async fn confirm_dismissal(client: &Client, workers: &[&str], is_confirmed: bool) -> Result<(), Failure> {
@@ -27,11 +27,4 @@ pub(super) async fn confirm_dismissal(client: &Client, workers: &[&str], is_conf
     }
     Err(Failure::usage("the answer was not yes. Nothing was changed")
         .hint("run `worker drain ID`, and repeat this command when the worker's jobs have ended"))
-}
-
-pub(super) fn is_answered_yes(question: &str) -> std::io::Result<bool> {
-    write!(std::io::stderr(), "{question}")?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    Ok(answer.trim() == "yes")
 }

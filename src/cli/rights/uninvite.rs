@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use ciro_bodies::access::{AdmissionBody, AuditBody, TicketBody, TicketList, TokenBody};
 
-use super::confirmation::{confirm_dismissal, is_answered_yes};
+use super::confirmation::confirm_dismissal;
 use super::token::tokens;
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh, segment};
@@ -124,7 +124,9 @@ fn confirm_admins(tokens: &[Typed<TokenBody>], is_confirmed: bool) -> Result<boo
         return Ok(!admins.is_empty());
     }
     let finding = format!("this client has tokens with the right admin: {}", admins.join(", "));
-    if std::io::stdin().is_terminal() && is_answered_yes(&format!("{finding}\nType yes to revoke them too: "))? {
+    if std::io::stdin().is_terminal()
+        && crate::terminal::output::is_answered_yes(&format!("{finding}\nType yes to revoke them too: "))?
+    {
         return Ok(true);
     }
     Err(Failure::usage(format!("{finding}. Nothing was changed")).hint("add --yes to revoke them too"))

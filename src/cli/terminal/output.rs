@@ -208,6 +208,13 @@ pub(crate) fn milliseconds(ms: u64) -> String {
     if ms < 1_000 { format!("{ms} ms") } else { duration(ms / 1_000) }
 }
 
+pub fn is_answered_yes(question: &str) -> std::io::Result<bool> {
+    write!(std::io::stderr(), "{question}")?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(answer.trim() == "yes")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

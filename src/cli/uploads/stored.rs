@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::upload;
-use super::verify;
+use super::{runs, upload, verify};
 use crate::Remote;
 use crate::connection::client::{Call, Client, fresh};
 use crate::connection::names;
@@ -51,7 +50,7 @@ pub enum Command {
         #[arg(long, short, value_name = "PATH")]
         output: Option<PathBuf>,
     },
-    /// Remove files that no unfinished job needs
+    /// Remove files that no unfinished job or unfetched run needs
     Remove {
         /// Their digests
         #[arg(value_parser = digest, required = true)]
@@ -59,6 +58,17 @@ pub enum Command {
         /// The owner in `file list`, for files of other clients
         #[arg(long, value_name = "ID")]
         owner: Option<String>,
+    },
+    /// List the runs whose files wait for their clients, the largest first
+    Runs,
+    /// Delete the files of unfetched runs, also those that a worker keeps. It first says what is lost
+    RemoveRun {
+        /// Their ids or names in `file runs`
+        #[arg(required = true, value_name = "RUN")]
+        runs: Vec<String>,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Have every node read its copies, and repair those that are damaged. Fails unless all copies are intact then
     Verify {
@@ -79,6 +89,8 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
     match command {
         Command::List { limit } => list(&client, limit, remote).await,
+        Command::Runs => runs::list(&client, remote).await,
+        Command::RemoveRun { runs, yes } => runs::remove(&client, &runs, yes).await,
         Command::Put { path } => {
             let content = files::content_of(&path, super::tree::Purpose::Attachment, &[], &client).await?;
             content.upload(&client, true).await?;

@@ -95,6 +95,7 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
     let was_running = control::is_running(&data_dir);
     // An idle worker may end before it can answer a later question.
     let before = if when_idle { send(&data_dir, Order::Status)? } else { None };
+    let mut kept_saves = before.as_ref().map_or(0, |status| status.kept_saves.len());
     let mut unstored = before.and_then(|status| status.unstored_outputs).unwrap_or(0);
     let mut answer = send(&data_dir, if when_idle { Order::StopWhenIdle } else { Order::Stop })?;
     if !was_running {
@@ -103,6 +104,7 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
     let (first, mut said, mut loss) = (answer.clone().unwrap_or_default(), None, None);
     while let Some(status) = answer {
         loss = unsaved_between(&first, &status);
+        kept_saves = status.kept_saves.iter().filter(|save| !save.cause.is_empty()).count();
         unstored = status.unstored_outputs.unwrap_or(unstored);
         if !status.causes.iter().any(|cause| cause.code == "stopping") {
             return Err(Failure::new(Kind::Failed, "the worker was resumed, or started again"));
@@ -125,6 +127,12 @@ pub(super) fn stop(args: &Args, when_idle: bool) -> Result<(), Failure> {
         output::say(&format!(
             "warning: the cluster has no copy of {}, so clients can fetch that only while this worker runs",
             counted(unstored as u64, "output")
+        ));
+    }
+    if kept_saves > 0 {
+        output::say(&format!(
+            "warning: only this worker has the last save of {}. It keeps that, and sends it after its next start",
+            counted(kept_saves as u64, "run")
         ));
     }
     output::line("stopped")

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_domain::Price;
 use ciro_worker::owner::status::{
-    ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, Market, NextPayout, SshConnection, Status,
+    ByHand, DiskUsage, Earnings, JobCounts, KeptProcess, KeptSave, Market, NextPayout, SshConnection, Status,
 };
 
 use indicatif::HumanBytes;
@@ -25,6 +25,7 @@ pub(super) fn rows(status: &Status) -> Vec<Vec<String>> {
         ("Running", running(status)),
         ("SSH", status.ssh.iter().map(connection).collect()),
         ("Kept warm", status.kept.iter().take(ITEMS_MAX).map(kept).collect()),
+        ("Kept saves", kept_saves(status)),
         ("Reputation", reputation(status).into_iter().collect()),
         ("Earnings", earnings(status)),
         ("Rejected", rejected(status).into_iter().collect()),
@@ -59,6 +60,7 @@ pub(super) fn disk(usage: &DiskUsage) -> String {
     let parts = [
         (usage.cache_bytes, "cache"),
         (usage.jobs_bytes, "running jobs"),
+        (usage.last_saves_bytes, "last saves"),
         (usage.outputs_bytes, "outputs"),
         (usage.images_bytes, "images"),
     ];
@@ -94,6 +96,16 @@ fn running(status: &Status) -> Vec<String> {
         lines.push(format!("{} {}, {time}, for {limit}{price}{unsettled}{name}", job.id, job.r#type));
     }
     lines
+}
+
+fn kept_saves(status: &Status) -> Vec<String> {
+    let line = |save: &KeptSave| {
+        let cause = if save.cause.is_empty() { "it is on its way" } else { &save.cause };
+        format!("{}; {cause}", super::kept_saves::describe(save))
+    };
+    let advice = "only this worker has them; `ciro-worker remove-save JOB` deletes one";
+    let lines = status.kept_saves.iter().take(ITEMS_MAX).map(line);
+    lines.chain((!status.kept_saves.is_empty()).then(|| advice.to_owned())).collect()
 }
 
 fn connection(open: &SshConnection) -> String {

@@ -15,10 +15,16 @@ impl State {
     /// The parts of a checkpoint that its worker must still deliver. It needs to deliver none that the job's own
     /// checkpoints have, but a digest alone gives it no other file of the client.
     pub fn lacking_parts(&self, job: &Job, save: SaveId, parts: &[FileRef]) -> Vec<FileRef> {
+        let arrived = job.spec.save_notes().map_or(&[][..], |notes| notes.parts_of(save));
+        self.parts_except(job, parts, arrived)
+    }
+
+    pub(super) fn parts_except(&self, job: &Job, parts: &[FileRef], arrived: &[FileRef]) -> Vec<FileRef> {
         let key = |file: &FileRef| FileKey::of(job.source, file.sha256);
         let saved = job.spec.checkpoints().iter().map(|it| it.file).chain(job.spec.resume_from());
+        let saved = saved.chain(job.spec.stored_last_saves().map(|offer| offer.file));
         let mut known: Vec<FileRef> = saved.flat_map(|file| self.files.parts_of(&key(&file))).copied().collect();
-        known.extend(job.spec.save_notes().into_iter().flat_map(|notes| notes.parts_of(save)));
+        known.extend(arrived);
         let mut lacking = Vec::new();
         for part in parts {
             let is_stored = known.contains(part) && self.files.get(&key(part)).is_some();
@@ -30,7 +36,7 @@ impl State {
     }
 }
 
-fn invalid(why: &str) -> Rejection {
+pub(super) fn invalid(why: &str) -> Rejection {
     Rejection::Invalid(why.to_owned())
 }
 
@@ -92,14 +98,25 @@ impl Applier<'_> {
     }
 
     fn save_whole(&mut self, save: &Save, content: &Content, left_out: &str) -> Reply {
-        let job = self.job(save.job)?;
-        let kept = job.saved().filter(|_| job.state.is_final()).map(|it| FileKey::of(job.source, it.file.sha256));
         let Some(checkpoint) = self.store_checkpoint(save, content)? else { return Ok(Applied::Unchanged) };
+        self.add_checkpoint(save.job, checkpoint, content, left_out)
+    }
+
+    /// Lists a checkpoint that has its entry.
+    pub(super) fn add_checkpoint(
+        &mut self,
+        id: JobId,
+        checkpoint: Checkpoint,
+        content: &Content,
+        left_out: &str,
+    ) -> Reply {
+        let job = self.job(id)?;
+        let kept = job.saved().filter(|_| job.state.is_final()).map(|it| FileKey::of(job.source, it.file.sha256));
         // The new checkpoint is now the one that is kept like an output.
         if let Some((key, file)) = kept.and_then(|key| Some((key, self.state.files.get(&key)?))) {
             self.set_file(key, Some(File { is_spare: true, ..file }));
         }
-        self.change_checkpoints(save.job, |spec| {
+        self.change_checkpoints(id, |spec| {
             spec.add_checkpoint(checkpoint, cut_to(left_out, TEXT_MAX));
             if !matches!(content, Content::One(_)) {
                 spec.set_extension(JobExtension::SplitCheckpoint);
@@ -116,20 +133,28 @@ impl Applier<'_> {
         }
         let (key, has_ended) = (FileKey::of(job.source, file.sha256), job.state.is_final());
         let kind = if has_ended { Kind::Output } else { Kind::Checkpoint };
-        match content {
-            Content::One(copies) => self.put_file(key, file.size, kind, copies)?,
-            Content::Parts(parts) | Content::VerifiedParts(parts)
-                if !self.state.lacking_parts(job, (attempt, number), parts).is_empty() =>
-            {
-                return Err(FileError::Missing { sha256: file.sha256, size: file.size }.into());
-            }
-            Content::Parts(parts) => self.put_split_file(key, file.size, kind, parts)?,
-            Content::VerifiedParts(parts) => self.put_verified_file(key, file.size, kind, parts)?,
+        if !self.state.lacking_parts(job, (attempt, number), content.parts()).is_empty() {
+            return Err(FileError::Missing { sha256: file.sha256, size: file.size }.into());
         }
+        self.put_content(key, file.size, kind, content)?;
         if !has_ended {
             self.meter(id, save.used_ms)?;
         }
         Ok(Some(Checkpoint { attempt, number, file, at, is_suspect: false }))
+    }
+
+    pub(super) fn put_content(
+        &mut self,
+        key: FileKey,
+        size: u64,
+        kind: Kind,
+        content: &Content,
+    ) -> Result<(), Rejection> {
+        match content {
+            Content::One(copies) => Ok(self.put_file(key, size, kind, copies)?),
+            Content::Parts(parts) => self.put_split_file(key, size, kind, parts),
+            Content::VerifiedParts(parts) => self.put_verified_file(key, size, kind, parts),
+        }
     }
 
     /// Nobody has checked the digest, so it can neither replace another entry, nor be that of a file that could be uploaded.
@@ -239,6 +264,7 @@ impl Applier<'_> {
     /// The specification of a job that is retried by command. It owes nothing, and doubts no checkpoint.
     pub(super) fn restarted(&self, job: &Job) -> JobSpec {
         let mut spec = job.spec.clone();
+        spec.remove_extensions(|extension| matches!(extension, JobExtension::FilesReleased(_)));
         if spec.save_notes().is_none() {
             spec.change_saving(|saving| *saving = saving.restarted());
             return spec;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use super::Applier;
-use crate::basics::feature_level::MARKET;
+use crate::basics::feature_level::{MARKET, Rule};
 use crate::basics::ids::JobId;
 use crate::command::{Applied, Rejection, Reply};
 use crate::files::{
-    Copies, File, FileCommand, FileError, FileKey, FileRef, Kind, Place, Removals, Unstored, is_majority,
+    Copies, File, FileCommand, FileError, FileKey, FileRef, IDLE_MS, Kind, Place, Removals, Unstored, is_majority,
 };
 use crate::jobs::job::{JobSpec, Source};
 use crate::jobs::messages::Complete;
@@ -43,6 +43,8 @@ impl Applier<'_> {
             }
             FileCommand::Save { ref save, ref copies } => return self.save(save, copies),
             FileCommand::Checkpoint(ref command) => return self.checkpoint(command),
+            FileCommand::LastSave(ref command) => return self.last_save(&command.0, &command.1),
+            FileCommand::ReleaseRun { job, ref release } => return self.release_run(job, release),
             FileCommand::SetQuotas(quotas) => self.state.files.quotas = quotas,
             FileCommand::Evict { bytes } => {
                 let evicted = self.state.spare_on_members(bytes).unwrap_or_default();
@@ -51,6 +53,13 @@ impl Applier<'_> {
             FileCommand::ForgetOutput(key) => self.set_unstored(key, None),
         }
         Ok(Applied::Files)
+    }
+
+    /// `gap_ms` is the time since the last entry of the log.
+    pub(super) fn discount_stop(&mut self, gap_ms: u64) {
+        if gap_ms > IDLE_MS + IDLE_MS / 2 && self.state.follows(Rule::FilesAgeWhileRunning) {
+            self.state.files.postpone_expiry(gap_ms);
+        }
     }
 
     fn known_file(&self, key: FileKey) -> Result<File, FileError> {
@@ -80,7 +89,11 @@ impl Applier<'_> {
     }
 
     /// Removes entries, and counts them under `reason`.
-    fn remove_files(&mut self, keys: impl IntoIterator<Item = FileKey>, reason: fn(&mut Removals) -> &mut u64) {
+    pub(super) fn remove_files(
+        &mut self,
+        keys: impl IntoIterator<Item = FileKey>,
+        reason: fn(&mut Removals) -> &mut u64,
+    ) {
         for key in keys {
             if self.state.level >= MARKET && self.known_file(key).is_ok() {
                 *reason(&mut self.state.files.removals) += 1;
@@ -89,7 +102,7 @@ impl Applier<'_> {
         }
     }
 
-    fn set_unstored(&mut self, key: FileKey, output: Option<Unstored>) {
+    pub(super) fn set_unstored(&mut self, key: FileKey, output: Option<Unstored>) {
         match output {
             Some(output) => self.state.files.unstored.insert(key, output),
             None => self.state.files.unstored.remove(&key),

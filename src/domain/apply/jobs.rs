@@ -47,6 +47,9 @@ impl Applier<'_> {
             None => {}
         }
         self.check_files(submit.source, &submit.spec)?;
+        if submit.spec.confirms_fetch() {
+            self.state.room_for_run(crate::files::Owner::of(submit.source))?;
+        }
         self.check_claim(submit.source, &submit.spec)?;
         self.check_parents(submit)?;
         self.ensure_checkable(id, &submit.spec)?;

@@ -75,11 +75,9 @@ impl Applier<'_> {
         let undelivered = self.state.journal.undelivered_since();
         let old = self
             .state
-            .index
-            .finished
-            .keys()
+            .unpinned_jobs()
             .take_while(|(ended, _)| *ended < before && undelivered.is_none_or(|since| *ended < since));
-        let ids: Vec<JobId> = old.take(EXPIRED_MAX).map(|(_, id)| *id).collect();
+        let ids: Vec<JobId> = old.take(EXPIRED_MAX).map(|(_, id)| id).collect();
         let removed = self.state.archive.removed_total();
         for id in ids {
             if self.take(id, 0).is_some() {

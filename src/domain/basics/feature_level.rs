@@ -52,7 +52,7 @@ pub(crate) const LEVEL_7: u32 = 7;
 /// the limits of [shares](crate::market::shares), preemptible jobs, and the rules from [`Rule::AnyVariable`] on.
 pub(crate) const RUNS: u32 = 8;
 
-/// Adds [`Rule::HashedCodes`]. It is not released, so its formats and rules may still change.
+/// Adds the rules from [`Rule::HashedCodes`] on. It is not released, so its formats and rules may still change.
 pub const LEVEL_9: u32 = 9;
 
 /// The lowest level that this build serves: that of [`FLOOR_RELEASE`].
@@ -123,6 +123,11 @@ pub(crate) enum Rule {
     BindingKeepsPrice,
     /// The state's hash takes the code of a refusal, and not its text. So a text can change without a new level.
     HashedCodes,
+    /// Each attempt of a run has a [last save](crate::jobs::project_run::last_save), and
+    /// [unfetched](crate::jobs::project_run::unfetched) files stay.
+    RunsKeepFiles,
+    /// Stored files do not age while the cluster is stopped, or over a jump of its clock.
+    FilesAgeWhileRunning,
 }
 
 impl Rule {
@@ -139,7 +144,7 @@ impl Rule {
             Self::OutageIsNotLate => RUNS,
             Self::RefusalsWithoutZeros | Self::BindingKeepsPrice => RUNS,
             Self::AnyVariable | Self::SmallCheckpointParts => RUNS,
-            Self::HashedCodes => LEVEL_9,
+            Self::HashedCodes | Self::RunsKeepFiles | Self::FilesAgeWhileRunning => LEVEL_9,
         }
     }
 }

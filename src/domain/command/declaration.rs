@@ -190,6 +190,7 @@ fn file_level(command: &FileCommand) -> u32 {
         Evict { .. } | ForgetOutput(_) | Save { .. } => MARKET,
         Delivered(_) => BILLS,
         Checkpoint(command) => save_level(command),
+        LastSave(_) | ReleaseRun { .. } => Rule::RunsKeepFiles.level(),
     }
 }
 

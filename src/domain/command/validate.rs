@@ -347,6 +347,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::NotResumable | JobExtension::Unsaved(_) | JobExtension::Ssh(_) | JobExtension::Preemptible => {
             true
         }
+        JobExtension::ConfirmsFetch | JobExtension::LastSaves(_) | JobExtension::FilesReleased(_) => true,
         JobExtension::Run(labels) => labels.is_valid(),
         JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::CallsNotes(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,

@@ -147,7 +147,7 @@ impl Job {
     /// The files that must stay while the job is unfinished: inputs, checkpoints, and outputs that runs have voted for.
     pub(crate) fn needed_files(&self) -> impl Iterator<Item = FileKey> {
         let votes = self.runs.iter().filter_map(Run::output).filter(|vote| vote.kept).map(|vote| vote.output_sha256);
-        let saved = self.held_checkpoints().chain(self.spec.resume_from());
+        let saved = self.held_checkpoints().chain(self.spec.resume_from()).chain(self.files_of_last_saves());
         let inputs = self.spec.input_files().chain(saved).map(|file| FileKey::of(self.source, file.sha256));
         inputs.chain(votes.map(|sha256| self.output_key(sha256)))
     }

@@ -14,7 +14,7 @@ impl State {
         &self.files
     }
 
-    /// Whether an unfinished job needs the file, or it is a part of another one.
+    /// Whether an unfinished job or an unfetched run needs the file, or it is a part of another one.
     pub fn holds_file(&self, key: &FileKey) -> bool {
         self.index.held_files.contains(key)
             || self.files.wholes_with(*key).next().is_some()

@@ -84,6 +84,15 @@ pub enum Content {
     VerifiedParts(Vec<FileRef>),
 }
 
+impl Content {
+    pub(crate) fn parts(&self) -> &[FileRef] {
+        match self {
+            Self::One(_) => &[],
+            Self::Parts(parts) | Self::VerifiedParts(parts) => parts,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Checkpoint {
     pub attempt: u32,

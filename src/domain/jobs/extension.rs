@@ -17,7 +17,7 @@ use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
 use super::resources::Resources;
 use crate::access::ClientId;
-use crate::basics::feature_level::{BILLS, EXTENSIONS, FIRST, LEVEL_6, LEVEL_7, MARKET, RUNS};
+use crate::basics::feature_level::{BILLS, EXTENSIONS, FIRST, LEVEL_6, LEVEL_7, LEVEL_9, MARKET, RUNS};
 use crate::basics::felt::Felt;
 use crate::basics::ids::{JobId, WorkerId};
 use crate::files::{AcceptedInputs, Attachment, FileRef};
@@ -27,6 +27,8 @@ use crate::jobs::checkpoints::Saving;
 use crate::jobs::checkpoints::history::Notes;
 use crate::jobs::cuda::{CudaNeeds, Version};
 use crate::jobs::models::{ModelDetails, ModelLimits, ModelPath, ModelRequest, Models};
+use crate::jobs::project_run::last_save::LastSave;
+use crate::jobs::project_run::unfetched::Release;
 use crate::jobs::project_run::{Labels, Unsaved};
 use crate::money::hourly::HourlyPart;
 use crate::money::known_time::Confirmation;
@@ -171,6 +173,10 @@ pub enum JobExtension {
     Ssh(crate::jobs::ssh::Ssh),
     /// The job may pass its client's limit, and gives way to others: see [`crate::market::shares`].
     Preemptible,
+    /// The client of a run will confirm that it has fetched the files: see [`super::project_run::unfetched`].
+    ConfirmsFetch,
+    LastSaves(Box<[LastSave]>),
+    FilesReleased(Release),
 }
 
 /// Who adds an extension to a job.
@@ -249,6 +255,8 @@ impl JobExtension {
             Self::Unsaved(_) => ("run", RUNS, Apply),
             Self::Ssh(_) => ("ssh", RUNS, Client),
             Self::Preemptible => ("preemptible", RUNS, Client),
+            Self::ConfirmsFetch => ("confirms_fetch", LEVEL_9, Client),
+            Self::LastSaves(_) | Self::FilesReleased(_) => ("run", LEVEL_9, Apply),
         }
     }
 
@@ -300,6 +308,8 @@ impl JobExtension {
             Self::SaveNotes(notes) => notes.text_bytes(),
             Self::Run(labels) => labels.project.len() + labels.command.len(),
             Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) | Self::Preemptible => 0,
+            Self::LastSaves(all) => all.iter().map(LastSave::client_bytes).sum(),
+            Self::ConfirmsFetch | Self::FilesReleased(_) => 0,
         }
     }
 }

@@ -2,10 +2,14 @@
 //! [`Run`](crate::jobs::run::Run)s of an attempt.
 //!
 //! Such a job is an ordinary one with [checkpoints](crate::jobs::checkpoints). Its worker signals it differently, omits some of
-//! its files, and keeps the last save if the cluster does not store that.
+//! its files, and makes a [`last_save`] at every end. Its files stay while they are [`unfetched`].
+
+pub mod last_save;
+pub mod unfetched;
 
 use serde::{Deserialize, Serialize};
 
+use crate::basics::feature_level::Rule;
 use crate::files::{File, FileKey, FileRef};
 use crate::jobs::checkpoints::history::SaveId;
 use crate::jobs::extension::find_extension;
@@ -28,7 +32,7 @@ pub struct Labels {
     pub command: String,
 }
 
-/// The last save of an attempt has failed.
+/// The last save of an attempt has failed, on a worker of 0.7.0 or at feature level 8.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unsaved {
     pub of: SaveId,
@@ -62,7 +66,9 @@ impl JobSpec {
 impl Job {
     /// Whether the job's client needs its checkpoint, because no result has all its files.
     pub(crate) fn lacks_whole_result(&self) -> bool {
-        self.state != JobState::Completed || self.has_final_checkpoint() || self.spec.unsaved().is_some()
+        let has_last_save = !self.spec.last_saves().is_empty();
+        let has_unsaved = self.spec.unsaved().is_some();
+        self.state != JobState::Completed || self.has_final_checkpoint() || has_last_save || has_unsaved
     }
 }
 
@@ -72,9 +78,16 @@ impl State {
         if !job.spec.is_run() || !job.state.is_final() {
             return None;
         }
-        match job.saved().filter(|_| job.lacks_whole_result()) {
-            Some(saved) => self.files().get(&FileKey::of(job.source, saved.file.sha256)),
+        let last_save = job.spec.stored_last_saves().next_back().map(|offer| offer.file);
+        let saved = job.saved().filter(|_| job.lacks_whole_result()).map(|saved| saved.file);
+        match last_save.or(saved) {
+            Some(file) => self.files().get(&FileKey::of(job.source, file.sha256)),
             None => self.stored_output(job).map(|(_, file)| file),
         }
+    }
+
+    /// Whether the cluster takes [last saves](last_save), and keeps the files of [unfetched] runs.
+    pub fn keeps_files_of_runs(&self) -> bool {
+        self.follows(Rule::RunsKeepFiles)
     }
 }

@@ -23,7 +23,7 @@ use crate::access::ClientId;
 use crate::basics::cow_map::{Map, Set};
 use crate::basics::ids::{JobId, Price, WorkerId};
 use crate::basics::time::Timestamp;
-use crate::files::FileKey;
+use crate::files::{self, FileKey};
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Job, JobSpec, JobState, Outcome, Source};
 use crate::jobs::resources::Resources;
@@ -68,6 +68,8 @@ pub(crate) struct Index {
     /// Number of jobs that were submitted through the API without a token.
     pub(crate) anonymous: usize,
     pub(crate) finished: Set<(Timestamp, JobId)>,
+    /// The finished jobs that [stay in memory](Job::is_pinned). They count in no limit for finished jobs.
+    pub(crate) pinned: Set<(files::Owner, JobId)>,
     /// Finished jobs that still have award evidence.
     pub(crate) evidenced: Set<(Timestamp, JobId)>,
     pub(crate) evidence_bytes: usize,
@@ -77,7 +79,7 @@ pub(crate) struct Index {
     pub(crate) finished_bytes: usize,
     /// Bytes of undecided votes.
     pub(crate) ballot_bytes: usize,
-    /// How often unfinished jobs need each file.
+    /// How often unfinished and pinned jobs need each file.
     pub(crate) held_files: Map<FileKey, usize>,
     /// How often jobs that wait for their parents name the output of each.
     pub(crate) awaited_outputs: Map<JobId, usize>,
@@ -109,6 +111,7 @@ pub(crate) struct IndexEntries {
     stalled: Option<(Timestamp, JobId)>,
     deadline: Option<(Timestamp, JobId)>,
     finished: Option<(Timestamp, JobId)>,
+    pinned: Option<(files::Owner, JobId)>,
     evidenced: Option<(Timestamp, JobId)>,
     evidence: usize,
     bytes: usize,
@@ -129,6 +132,7 @@ impl IndexEntries {
         let is_final = job.state.is_final();
         let awaits_result = job.phase(now).awaits_result();
         let finished = is_final.then(|| (job.finished_at.unwrap_or_default(), job.id));
+        let is_pinned = job.is_pinned();
         Self {
             id: job.id,
             state: job.state,
@@ -145,13 +149,14 @@ impl IndexEntries {
             stalled: job.vote_stalls_at().map(|at| (at, job.id)),
             deadline: job.spec.deadline.filter(|_| awaits_result).map(|deadline| (deadline, job.id)),
             finished,
+            pinned: is_pinned.then(|| (files::Owner::of(job.source), job.id)),
             evidenced: finished.filter(|_| job.runs.iter().any(|run| run.award.evidence.is_some())),
             evidence: if is_final { job.runs.iter().map(evidence).sum() } else { 0 },
-            bytes: weight(job),
+            bytes: if is_pinned { 0 } else { weight(job) },
             lot: LotEntries::of(job),
             reservation: job.reservation(),
             ballots: if awaits_result { ballots(job) } else { 0 },
-            files: if is_final { vec![] } else { job.needed_files().collect() },
+            files: if is_final { job.files_held_after_end() } else { job.needed_files().collect() },
             parents: if job.follows_parents() { job.spec.parents().to_vec() } else { vec![] },
             awaited_outputs: if !is_final && job.spec.awaits_parents() {
                 job.spec.output_parents().collect()
@@ -237,6 +242,7 @@ impl Index {
         swap(&mut self.waiting, was.and_then(|f| f.waiting), is.and_then(|f| f.waiting));
         swap(&mut self.deadlines, was.and_then(|f| f.deadline), is.and_then(|f| f.deadline));
         swap(&mut self.finished, was.and_then(|f| f.finished), is.and_then(|f| f.finished));
+        swap(&mut self.pinned, was.and_then(|f| f.pinned), is.and_then(|f| f.pinned));
         swap(&mut self.evidenced, was.and_then(|f| f.evidenced), is.and_then(|f| f.evidenced));
         swap(&mut self.active, active(was), active(is));
         swap(&mut self.stalled, was.and_then(|f| f.stalled), is.and_then(|f| f.stalled));
@@ -268,6 +274,11 @@ impl Index {
             self.anonymous += usize::from(is.anonymous);
             self.evidence_bytes += is.evidence;
         }
+    }
+
+    /// The number of finished jobs that may leave memory.
+    pub(crate) fn unpinned_count(&self) -> usize {
+        self.finished.len() - self.pinned.len()
     }
 
     /// Moves jobs that are due from `waiting` to the queue. `job_of` looks up a job.

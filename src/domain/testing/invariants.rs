@@ -99,6 +99,8 @@ fn check_checked(state: &State, job: &Job) {
 fn check_saved(state: &State, job: &Job) {
     let is_stored = |file: FileRef| state.files().get(&FileKey::of(job.source, file.sha256)).is_some();
     assert!(job.state.is_final() || job.held_checkpoints().all(is_stored), "{} has lost a checkpoint", job.id);
+    let holds_last_saves = !job.state.is_final() || job.is_unfetched();
+    assert!(!holds_last_saves || job.files_of_last_saves().all(is_stored), "{} has lost a last save", job.id);
     assert!(job.spec.checkpoints().is_sorted_by(|a, b| a.id() < b.id()));
     let owed: Vec<u128> = by_worker(job.saved_lines()).values().map(|amount| amount.0).filter(|it| *it > 0).collect();
     assert!(job.spec.max_price.is_none_or(|most| owed.iter().sum::<u128>() <= most.0), "{} owes too much", job.id);
@@ -245,7 +247,7 @@ fn check_sums(state: &State) {
     let begun = state.submitted_total() + state.reopened_total;
     assert_eq!(ended + state.index.active.len() as u64, begun, "each job ends once for each time it began");
     assert!(state.index.active.len() <= limits.backlog + state.held_results(), "only checks exceed the backlog");
-    assert!(state.index.finished.len() <= limits.finished * 2 + limits.backlog);
+    assert!(state.index.unpinned_count() <= limits.finished * 2 + limits.backlog);
     assert!(state.workers.len() <= limits.workers);
     assert!(state.index.evidence_bytes <= limits.evidence_bytes);
     assert_eq!(state.index.evidenced.first().is_none(), state.index.evidence_bytes == 0);
@@ -257,7 +259,7 @@ fn check_sums(state: &State) {
         voted <= state.index.ballot_bytes + state.index.lots.bytes && voted <= state.index.backlog_bytes,
         "votes are not counted"
     );
-    let kept: usize = state.outputs.iter().map(|(_, bytes)| bytes.len()).sum();
+    let kept: usize = state.unpinned_jobs().filter_map(|(_, id)| state.output(id)).map(|bytes| bytes.len()).sum();
     assert!(kept <= state.index.finished_bytes, "outputs are not counted");
 }
 
@@ -310,8 +312,8 @@ fn check_sealed(was: &State, is: &State) {
     assert!(sealed <= SEALED_MAX, "a record sealed {sealed} segments");
     if sealed < SEALED_MAX && is.journal().undelivered() == 0 {
         let (hot, batch) = is.memory_limits();
-        assert!(is.index.finished.len() < hot.max(is.settling_most()) + batch);
-        assert!(is.index.finished.len() < is.limits.finished * 2);
+        assert!(is.index.unpinned_count() < hot.max(is.settling_most()) + batch);
+        assert!(is.index.unpinned_count() < is.limits.finished * 2);
         assert!(is.index.finished_bytes <= is.limits.finished_bytes);
     }
 }
@@ -425,6 +427,7 @@ fn kept(job: &Job) -> Job {
     job.spec.change_saving(|saving| saving.checkpoints.clear());
     job.spec.remove_extensions(|it| matches!(it, JobExtension::SaveNotes(_) | JobExtension::SplitCheckpoint));
     job.spec.remove_extensions(|it| matches!(it, JobExtension::Unsaved(_)));
+    job.spec.remove_extensions(|it| matches!(it, JobExtension::LastSaves(_) | JobExtension::FilesReleased(_)));
     job.runs.iter_mut().for_each(|run| run.award.evidence = None);
     job
 }

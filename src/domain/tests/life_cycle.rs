@@ -5,6 +5,7 @@
 
 mod floor;
 mod generator;
+mod last_saves;
 mod later;
 mod recorded;
 mod variables;

@@ -77,7 +77,9 @@ impl Agent {
             let is_due = bidder::is_due(announcement, &as_known);
             let prices: Vec<_> = announcement.jobs.iter().map(|job| self.price_of(job, capacity)).collect();
             let mut bids = is_due.then(|| bidder::answer(announcement, capacity));
-            bids.iter_mut().for_each(|bids| bids.bids.retain(|bid| !self.lacked_room_for(&bid.job)));
+            let refused = Vec::from_iter(announcement.jobs.iter().filter(|job| self.keeps_too_much_for(job)));
+            let is_refused = |id: &[u8]| self.lacked_room_for(id) || refused.iter().any(|job| job.id == id);
+            bids.iter_mut().for_each(|bids| bids.bids.retain(|bid| !is_refused(&bid.job)));
             (bids, prices)
         })
     }
@@ -101,6 +103,9 @@ impl Agent {
 
     fn price_of(&self, job: &OpenJob, capacity: &WorkerCapacity<'_>) -> Result<Price, Skip> {
         let price = bidder::appraise(job, capacity);
+        if price.is_ok() && self.keeps_too_much_for(job) {
+            return Err(Skip::KeptSaves);
+        }
         if let (Err(Skip::Disk), Some(need)) = (price, &job.disk) {
             self.parts.disk.want(self.disk_room.shortfall(need));
         }

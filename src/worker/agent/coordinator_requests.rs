@@ -189,6 +189,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         save_grace: Duration::from_secs(assignment.save_grace_secs.into()),
         may_repeat: assignment.may_repeat,
         is_run: assignment.is_run,
+        client: assignment.payment.as_ref().map(|payment| payment.client.clone()).unwrap_or_default(),
         checkpoint_notes: assignment.notes,
         directories: Some(assignment.directories)
             .filter(|all| all.iter().all(|name| files::is_attachment_name(name)))?,

@@ -14,6 +14,7 @@ impl Agent {
         terms::bounded(WorkerTerms {
             cache_bytes: settings.file.limits.within_disk(settings.transfers.stored_max_bytes, 1),
             busy_percent: settings.terms.values().map(|terms| terms.rates.busy_percent).max().unwrap_or(0),
+            disk_bytes: Some(self.most_room()),
             secs_left: self.secs_left(),
             types: settings.terms.iter().filter_map(|(kind, terms)| self.terms_of_type(kind, terms)).collect(),
         })

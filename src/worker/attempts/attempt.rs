@@ -20,8 +20,10 @@ use tracing::{debug, info, warn};
 use super::running_attempts::{Cause, Key};
 use super::slots::{Claim, Slot, Slots, Turn};
 use crate::cluster::outbox::Outbox;
-use crate::executor::{Attempt, AttemptResult, Executor, Failure, FailureScope, InputSource, OutputPolicy};
-use crate::files::checkpoints::{Checkpoints, LastSave};
+use crate::executor::{
+    Attempt, AttemptResult, Ended, Executor, Failure, FailureScope, InputSource, LastSave, OutputPolicy,
+};
+use crate::files::checkpoints::{Checkpoints, Delivered, Delivery};
 use crate::files::inputs::{self, Inputs};
 use crate::files::job_logs::JobLogs;
 use crate::files::shared_files::SharedFiles;
@@ -39,6 +41,9 @@ const TOLD_TO_STOP: [i32; 3] = [129, 130, 143];
 
 /// Longest delay until the worker notices a signal that both it and its job received.
 const STOP_NOTICED: Duration = Duration::from_secs(1);
+
+/// Interval of asking whether the containers of an earlier process are gone.
+const ENGINE_POLL: Duration = Duration::from_millis(200);
 
 /// What all attempts share.
 pub(crate) struct AttemptRunner {
@@ -79,7 +84,7 @@ impl AttemptRunner {
     }
 
     /// Runs an attempt when it has a slot. One that gets none goes to another worker, and no attempt is used up.
-    pub async fn run(&self, work: Attempt, claim: Claim, mut stop: oneshot::Receiver<Cause>) {
+    pub async fn run(self: &Arc<Self>, work: Attempt, claim: Claim, mut stop: oneshot::Receiver<Cause>) {
         let (key @ (job, attempt), is_short, turn) = (work.key, !claim.short_for.is_zero(), claim.turn.clone());
         let slot = tokio::select! {
             biased;
@@ -108,7 +113,7 @@ impl AttemptRunner {
     }
 
     async fn run_in(
-        &self,
+        self: &Arc<Self>,
         slot: Slot<'_>,
         work: Attempt,
         stop: oneshot::Receiver<Cause>,
@@ -122,10 +127,11 @@ impl AttemptRunner {
         let is_result = self.executor.takes_result_from_stdout(&work);
         let has_calls = work.extras.shared.iter().any(|item| item.name == FUNCTION_FILE);
         let outage_time = Arc::clone(&work.extras.outage_time);
+        let _awaited_by_stop = work.extras.save_every.map(|_| self.checkpoints.begin_saving());
         let (ended, last_save) = self.logs.record(key, &log, is_result, self.execute(work, stop)).await;
         let ended = self.output_policy.store_output(ended).await;
         let ended = self.unless_stopped(ended).await;
-        let took = outage_time.subtract_from(started.elapsed());
+        let took = outage_time.subtract_from(started.elapsed(), clock::instant());
         let done = Done {
             key,
             kind,
@@ -153,10 +159,14 @@ impl AttemptRunner {
             }
         };
         if let Some(last_save) = last_save {
+            let delivery = self.checkpoints.delivery(*last_save);
             self.outbox.hold(key);
             report.await;
             self.outbox.save().await;
-            Box::pin(self.deliver(*last_save)).await;
+            delivery.note_end().await;
+            if let Some(why) = Box::pin(self.deliver(delivery)).await {
+                log.tell(&format!("the cluster has not stored the last save, so this worker keeps it: {why}"));
+            }
             self.logs.end(key, &log, is_result).await;
         } else {
             tokio::join!(report, self.logs.end(key, &log, is_result));
@@ -164,12 +174,28 @@ impl AttemptRunner {
         done
     }
 
-    /// Delivers a last save, and then releases the report of its attempt.
-    pub async fn deliver(&self, last_save: LastSave) {
-        let key = last_save.key;
-        if self.checkpoints.deliver(last_save, &self.output_policy.blobs).await {
-            self.outbox.release(key);
+    /// Delivers a last save, and then releases the report of its attempt. Returns the cause if this worker keeps it.
+    async fn deliver(self: &Arc<Self>, mut delivery: Delivery) -> Option<String> {
+        let delivered = self.checkpoints.deliver(&mut delivery, &self.output_policy.blobs).await;
+        if !matches!(delivered, Delivered::Interrupted) {
+            self.outbox.release(delivery.key());
         }
+        let Delivered::Kept(why) = delivered else { return None };
+        let (runner, cause) = (Arc::clone(self), why.clone());
+        let keep = async move { runner.checkpoints.keep(delivery, cause, &runner.output_policy.blobs).await };
+        self.checkpoints.coordinators.tasks.spawn_until_stopped("kept save", keep);
+        Some(why)
+    }
+
+    /// Delivers a last save that an earlier process has left. The report of its attempt must be held.
+    pub fn deliver_again(self: &Arc<Self>, save: LastSave) {
+        let (runner, delivery) = (Arc::clone(self), self.checkpoints.delivery(Ended { save, archive: None }));
+        self.checkpoints.coordinators.tasks.spawn_until_stopped("last save", async move {
+            while delivery.is_of_container() && !runner.executor.are_old_containers_removed() {
+                tokio::time::sleep(ENGINE_POLL).await;
+            }
+            runner.deliver(delivery).await;
+        });
     }
 
     /// Within a batch, reports share a sync. A crash before it repeats their jobs, so each must have another attempt.
@@ -203,7 +229,7 @@ impl AttemptRunner {
         &self,
         mut work: Attempt,
         mut stop: oneshot::Receiver<Cause>,
-    ) -> (AttemptResult, Option<Box<LastSave>>) {
+    ) -> (AttemptResult, Option<Box<Ended>>) {
         let (began, outage_time) = (clock::instant(), Arc::clone(&work.extras.outage_time));
         let prepared = tokio::select! {
             biased;
@@ -223,21 +249,26 @@ impl AttemptRunner {
         work: &Attempt,
         stop: oneshot::Receiver<Cause>,
         began: std::time::Instant,
-    ) -> (AttemptResult, Option<Box<LastSave>>) {
+    ) -> (AttemptResult, Option<Box<Ended>>) {
         let (mut saving, needless) = (work.clone(), CancellationToken::new());
         let backlog = self.checkpoints.prepare(&mut saving, began, self.executor.outputs_max(&work.kind));
-        let has_final = Arc::clone(&backlog.has_final);
         let run = async {
             let work = saving;
             let ended = self.executor.run(&work, stop).await;
-            if !matches!(ended, AttemptResult::Failed(_)) && !has_final.load(Ordering::Relaxed) {
+            let destination = work.extras.checkpoints_to.as_ref();
+            let last_save = destination.and_then(|to| to.last.get()).cloned();
+            let has_final = destination.is_some_and(|to| to.has_final.load(Ordering::Relaxed));
+            let replaces_saves = match &last_save {
+                Some(last) => last.save.record.end.is_whole,
+                None => !matches!(ended, AttemptResult::Failed(_)) && !has_final,
+            };
+            if replaces_saves {
                 needless.cancel();
             }
-            ended
+            (ended, last_save.map(Box::new))
         };
-        let store = self.checkpoints.store_all(work, backlog, &self.output_policy.blobs);
-        let (ended, last_save) = tokio::join!(run, needless.run_until_cancelled(store));
-        (ended, last_save.flatten().map(Box::new))
+        let store = self.checkpoints.store_all(work, backlog);
+        tokio::join!(run, needless.run_until_cancelled(store)).0
     }
 
     /// The files of kept processes give way to those of the job.

@@ -1,5 +1,5 @@
-//! The time in which an attempt only waits for the cluster: without a connection before its program starts, and in tries
-//! to store a checkpoint that fail after its program has ended.
+//! The time in which an attempt only waits for the cluster: without a connection before its program starts, and all
+//! the time after the end of a program with checkpoints, in which its last ones are sent.
 //!
 //! Invariant: that time is in no duration that the worker reports, so no client pays for it.
 
@@ -31,15 +31,10 @@ impl OutageTime {
         self.program_end.get_or_init(|| now);
     }
 
-    /// Counts the part of a wait that is after the program's end.
-    pub fn add(&self, began: Instant, now: Instant) {
-        if let Some(end) = self.program_end.get() {
-            *self.total.lock() += now.saturating_duration_since(began.max(*end));
-        }
-    }
-
-    pub fn subtract_from(&self, elapsed: Duration) -> Duration {
-        elapsed.saturating_sub(*self.total.lock())
+    /// `elapsed` has ended at `now`.
+    pub fn subtract_from(&self, elapsed: Duration, now: Instant) -> Duration {
+        let after_end = self.program_end.get().map_or(Duration::ZERO, |end| now.saturating_duration_since(*end));
+        elapsed.saturating_sub(*self.total.lock()).saturating_sub(after_end)
     }
 }
 
@@ -48,13 +43,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failed_saves_are_free_only_after_the_program_has_ended() {
+    fn the_time_after_the_end_of_the_program_is_free() {
         let (outage, start) = (OutageTime::default(), ciro_base::clock::instant());
-        let at = |secs| start + Duration::from_secs(secs);
-        outage.add(at(10), at(25));
-        outage.note_program_end(at(30));
-        outage.add(at(25), at(40));
-        outage.add(at(40), at(175));
-        assert_eq!(outage.subtract_from(Duration::from_secs(176)), Duration::from_secs(31));
+        let paid_secs =
+            |secs| outage.subtract_from(Duration::from_secs(secs), start + Duration::from_secs(secs)).as_secs();
+        assert_eq!(paid_secs(10), 10);
+        outage.note_program_end(start + Duration::from_secs(12));
+        assert_eq!(paid_secs(35), 12);
     }
 }

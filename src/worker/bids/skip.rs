@@ -14,6 +14,7 @@ pub(crate) enum Skip {
     Input,
     Cache,
     Disk,
+    KeptSaves,
     Image,
     Timeout,
     PastHours,
@@ -85,6 +86,10 @@ impl Skip {
                 ("cache", "have files which do not fit into the cache now (inputs.cache_bytes, inputs.max_bytes)")
             }
             Self::Disk => ("disk", "have files which do not fit on the disk now (its free space, or limits.disk_mb)"),
+            Self::KeptSaves => (
+                "kept_saves",
+                "are runs of a client whose last saves take a quarter of this worker's disk: fetch or remove those runs",
+            ),
             Self::Image => ("image", "need an image which this worker does not allow"),
             Self::Timeout => ("timeout", "have a timeout above max_run_secs"),
             Self::PastHours => {

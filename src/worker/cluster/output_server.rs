@@ -84,6 +84,9 @@ impl OutputServer {
         };
         match read {
             Ok(data) => FetchReply { data, ..FetchReply::default() },
+            Err(Missing::Gone) if self.checkpoints.is_preparing() => {
+                FetchReply { code: "failed".to_owned(), ..FetchReply::default() }
+            }
             Err(missing) => FetchReply { code: code(digest, &missing).to_owned(), ..FetchReply::default() },
         }
     }

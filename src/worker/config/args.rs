@@ -174,6 +174,14 @@ pub enum Command {
     Reload,
     /// Remove cached files, pulled images, and outputs that the cluster has. Running jobs keep what they need
     ClearCache,
+    /// Delete the last save of a run that the cluster has not taken. It first says what is lost
+    RemoveSave {
+        /// The job's id, as `status` shows it
+        job: String,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
     /// Stop a running worker as SIGTERM does, and wait until it has ended
     Stop {
         /// Take no new jobs, and stop when the running ones have ended, however long they take. A worker that is started

@@ -56,7 +56,7 @@ use super::pausable::Pausable as _;
 use super::pipes::{self, PipeState, Watched};
 use super::process::{self, KILLED, asked_to_stop};
 use super::progress::ProgressBoard;
-use super::saver::Saver;
+use super::saver::{RunExit, Saver, is_own_exit};
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::attempts::running_attempts::Cause;
@@ -262,7 +262,10 @@ impl<'a> Run<'a> {
     ) -> RunEnd {
         let (engine, killed_before) = (&self.job_type.engine, cgroup::killed_on_machine());
         let (mut attached, mut exit_code) = (None, None);
-        let mut saver = Saver::begin(self.work, self.place, outputs(self.place)).await;
+        let mut saver = match Saver::begin(self.work, self.place, outputs(self.place)).await {
+            Ok(saver) => saver,
+            Err(failure) => return RunEnd::Failed(failure),
+        };
         let copy = &ssh::copy_for(self.work, engine).await;
         let door = ssh::Door { engine, info: &self.ready.info, name: &self.name, work: self.work, image, copy };
         let run = async {
@@ -283,9 +286,7 @@ impl<'a> Run<'a> {
             match end {
                 RunEnd::Exited(status, _) if !status.success() => {
                     let failure = self.why(status, usage, killed_before).await;
-                    let is_of_program =
-                        failure.code == "exit_code" || (self.work.extras.is_run && failure.exit_code != 0);
-                    exit_code = status.code().filter(|code| is_of_program && saver.saves_after_exit(Some(*code)));
+                    exit_code = status.code().filter(|code| failure.code == "exit_code" && is_own_exit(Some(*code)));
                     return Err(failure);
                 }
                 RunEnd::TimedOut | RunEnd::Stopped(_) => {
@@ -304,11 +305,26 @@ impl<'a> Run<'a> {
             Some(attached) => attached.draining(self.work, engine.remove(&self.name)).await,
             None => engine.remove(&self.name).await,
         }
+        if attached.is_none() {
+            saver.abandon().await;
+        } else {
+            self.save_after_removal(saver, &end, exit_code).await;
+        }
+        end
+    }
+
+    async fn save_after_removal(&self, mut saver: Saver<'_>, end: &RunEnd, exit_code: Option<i32>) {
+        let is_run = self.work.extras.is_run;
+        if self.work.extras.save_every.is_some() {
+            self.work.extras.outage_time.note_program_end(ciro_base::clock::instant());
+        }
         match end {
+            RunEnd::Exited(..) if is_run => saver.end_run(RunExit::Succeeded).await,
+            RunEnd::TimedOut | RunEnd::Stopped(_) if is_run => saver.end_run(RunExit::Stopped(exit_code)).await,
+            _ if is_run => saver.end_run(RunExit::Failed(exit_code)).await,
             RunEnd::Exited(_, None) => saver.save_unless_in_result(result_limit(self.work, self.sink.max).0).await,
             _ => saver.save_ended(exit_code, false).await,
         }
-        end
     }
 
     /// Returns the container's exit code if its files may be saved.

@@ -37,6 +37,8 @@ pub struct Extras {
     pub directories: Vec<String>,
     /// The client's label for the job.
     pub name: Option<String>,
+    /// The client that the job's token names. Empty without a token.
+    pub client: String,
     /// Whether the job has another attempt if a crash loses the report of this one.
     pub may_repeat: bool,
     pub env: BTreeMap<String, String>,
@@ -224,7 +226,7 @@ fn of_disk(error: &dyn std::fmt::Display) -> Failure {
 }
 
 /// The most bytes of a result that is a directory, and whether files beyond them are left out. They are not if only this
-/// worker's limit is too low, since another worker can deliver everything. A run has them in its final checkpoint.
+/// worker's limit is too low, since another worker can deliver everything. A run has them in its last save.
 pub(super) fn result_limit(work: &Attempt, own_max: u64) -> (u64, bool) {
     let leaves_out_large = (1..=own_max).contains(&work.extras.file_max_bytes);
     let max_bytes = if leaves_out_large { work.extras.file_max_bytes } else { own_max };
@@ -264,7 +266,7 @@ pub(super) async fn pack(
                 format!("ciro-worker: the result lacks {left_out} of the outputs: see {NOTICE} in it\n").as_bytes(),
             );
         }
-        if saves {
+        if saves && !omitted.is_run {
             // The result is about to be copied once more. What stays goes with the attempt's directory.
             let _ = std::fs::remove_dir_all(&directory);
         }

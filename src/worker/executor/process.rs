@@ -24,9 +24,9 @@ use super::extras::{self, ClientVariables};
 use super::job_processes::JobProcesses;
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
-use super::saver::Saver;
+use super::saver::{RunExit, Saver, is_own_exit};
 use super::workspace::{AttemptDir, GroupNote};
-use super::{Attempt, AttemptResult, Failure, FailureScope, entrance, environment, progress};
+use super::{Attempt, AttemptResult, Failure, FailureScope, entrance, environment, progress, run_result};
 use crate::attempts::running_attempts::Cause;
 use crate::files::job_logs::{AttemptLog, Stream};
 use crate::machine::gpu;
@@ -142,11 +142,17 @@ pub(super) async fn run(
     if let Err(failure) = laid_out {
         return AttemptResult::Failed(failure);
     }
-    let mut saver = Saver::begin(work, place, (place.scratch("outputs"), place.scratch("outputs"))).await;
+    let mut saver = match Saver::begin(work, place, (place.scratch("outputs"), place.scratch("outputs"))).await {
+        Ok(saver) => saver,
+        Err(failure) => return AttemptResult::Failed(failure),
+    };
     let killed = work.extras.share.killed_for_memory();
     let mut running = match Running::start(program, work, place) {
         Ok(running) => running,
-        Err(failure) => return AttemptResult::Failed(failure),
+        Err(failure) => {
+            saver.abandon().await;
+            return AttemptResult::Failed(failure);
+        }
     };
     let (mut processes, note) = (running.processes.clone(), GroupNote::new(running.pid, place));
     let run = async {
@@ -158,27 +164,50 @@ pub(super) async fn run(
         }
     };
     let end = saver.during(&mut processes, run).await;
-    let is_interrupted =
-        matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving(work));
     // The worker cannot write a small file of its own on a full disk.
     let is_disk_broken = matches!(end, RunEnd::Failed(_)) && !note.write().await;
-    let saves_failure = matches!(end, RunEnd::Failed(status) if saver.saves_after_exit(shell_code(status)))
-        && !saver.keeps_checkpoint_for_full_disk().await;
-    let lacks_save = (is_interrupted || saves_failure) && !saver.save_before_signal(&mut processes).await;
-    let may_write = is_interrupted && !matches!(end, RunEnd::Stopped(Cause::TooLarge));
-    let grace = if may_write { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
-    let (exit_code, was_killed) = running.end(grace, program, work).await;
-    if is_interrupted || lacks_save {
-        saver.save_ended(exit_code, was_killed).await;
-    } else if matches!(end, RunEnd::Succeeded(None)) {
-        saver.save_unless_in_result(extras::result_limit(work, sink.max).0).await;
-    }
+    end_and_save(running, saver, &end, program, work, sink).await;
     match judge(program, work, end, sink, place).await {
         AttemptResult::Failed(failure) if is_disk_broken && failure.exit_code != 0 => {
             AttemptResult::Failed(Failure { retryable: true, scope: FailureScope::Worker, ..failure })
         }
         AttemptResult::Failed(failure) => AttemptResult::Failed(unless_out_of_memory(failure, work, killed)),
         ended => ended,
+    }
+}
+
+/// Ends what still runs, and makes the saves before and after that.
+async fn end_and_save(
+    running: Running,
+    mut saver: Saver<'_>,
+    end: &RunEnd,
+    program: &Program,
+    work: &Attempt,
+    sink: Sink<'_>,
+) {
+    let is_interrupted =
+        matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving(work));
+    let saves_failure = matches!(end, RunEnd::Failed(status) if !work.extras.is_run && is_own_exit(shell_code(*status)))
+        && !saver.keeps_checkpoint_for_full_disk().await;
+    let mut processes = running.processes.clone();
+    let lacks_save = (is_interrupted || saves_failure) && !saver.save_before_signal(&mut processes).await;
+    let may_write = is_interrupted && !matches!(end, RunEnd::Stopped(Cause::TooLarge));
+    let grace = if may_write { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
+    let (exit_code, was_killed) = running.end(grace, program, work).await;
+    if work.extras.save_every.is_some() {
+        work.extras.outage_time.note_program_end(ciro_base::clock::instant());
+    }
+    if work.extras.is_run {
+        let exit = match end {
+            RunEnd::Succeeded(_) => RunExit::Succeeded,
+            RunEnd::TimedOut | RunEnd::Stopped(_) => RunExit::Stopped(exit_code),
+            _ => RunExit::Failed(exit_code),
+        };
+        saver.end_run(exit).await;
+    } else if is_interrupted || lacks_save {
+        saver.save_ended(exit_code, was_killed).await;
+    } else if matches!(end, RunEnd::Succeeded(None)) {
+        saver.save_unless_in_result(extras::result_limit(work, sink.max).0).await;
     }
 }
 
@@ -460,6 +489,18 @@ pub(super) fn bad_exit(program: &Program, status: ExitStatus, detail: String) ->
 
 /// `outputs` is the directory, and the path by which the job knew it.
 pub(super) async fn output_directory(
+    work: &Attempt,
+    sink: Sink<'_>,
+    place: &AttemptDir,
+    outputs: (PathBuf, PathBuf),
+) -> AttemptResult {
+    match work.extras.checkpoints_to.as_ref().and_then(|to| to.last.get()) {
+        Some(ended) => Box::pin(run_result::of(work, ended, sink, place)).await,
+        None => pack_result(work, sink, place, outputs).await,
+    }
+}
+
+pub(super) async fn pack_result(
     work: &Attempt,
     sink: Sink<'_>,
     place: &AttemptDir,

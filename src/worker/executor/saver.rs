@@ -3,16 +3,20 @@
 //! Invariants
 //!
 //! * `outputs` is read only while the job is paused, or before or after its run.
-//! * Nothing is packed after a signal other than SIGTERM has ended the job, since any file may be half written. Only a
-//!   run that has no checkpoint is packed then.
+//! * No checkpoint is packed after a signal other than SIGTERM has ended the job, since any file may be half written.
 //! * For the same reason, the files of a program that fails or is stopped on a full disk replace no checkpoint.
+//! * A run has a last save after [every end](run_end).
+//! * A save never takes [room](copy_room) that a job needs.
 //! * At intervals and on request, the next checkpoint is packed only when the last one is stored or given up.
+
+mod copy_room;
+mod run_end;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -23,10 +27,14 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, sleep_until, timeout};
 
+pub use self::copy_room::CopyRoom;
+pub use self::run_end::Ended;
+pub(super) use self::run_end::RunExit;
 use super::entrance::Guarded;
+use super::last_save::LastSave;
 use super::pausable::Pausable;
 use super::workspace::AttemptDir;
-use super::{Attempt, procfs};
+use super::{Attempt, Failure, procfs};
 use crate::attempts::running_attempts::Cause;
 use crate::machine;
 
@@ -44,6 +52,9 @@ const END_NOTICED: Duration = Duration::from_secs(1);
 const FULL_BYTES: u64 = 1 << 20;
 /// More than the tick of the clock from which files get their times.
 const FILE_TICK: Duration = Duration::from_millis(20);
+
+pub const NO_ROOM: &str = "the worker's disk has no room for a copy of the outputs, so the job continues without this save; \
+                           keep fewer files, or use a worker with more free space or a higher limits.disk_mb";
 
 /// What an attempt hands to [`crate::files::checkpoints`].
 #[derive(Debug)]
@@ -93,6 +104,9 @@ pub struct Destination {
     pub max_bytes: u64,
     /// Set if a success needs its final checkpoint. Otherwise it waits for no save.
     pub has_final: Arc<AtomicBool>,
+    pub room: Arc<CopyRoom>,
+    /// Set at the end of a run.
+    pub last: Arc<OnceLock<Ended>>,
 }
 
 /// Does nothing for a job without checkpoints.
@@ -107,10 +121,16 @@ pub(super) struct Saver<'a> {
     copy: Option<oneshot::Receiver<Outcome>>,
     /// The files that were being rewritten at the last look.
     unfinished: BTreeSet<PathBuf>,
-    /// The files of a run that are saved although they were being written.
-    incomplete: BTreeSet<PathBuf>,
+    /// Whether that look was the one before the job was told to stop.
+    has_looked_before_signal: bool,
     /// Whether the job may have a checkpoint of its own, which half-written files would replace.
     may_have_checkpoint: bool,
+    /// The saves and failures so far.
+    sent: u32,
+    last_save: Option<LastSave>,
+    /// These two are about the command that a run's runner has started.
+    was_command_seen: bool,
+    has_command_ended: bool,
 }
 
 impl Cause {
@@ -129,16 +149,30 @@ fn is_terminated(code: Option<i32>) -> bool {
 }
 
 /// Whether a program has ended by itself. Shells and engines report a signal as a code above 128.
-fn is_own_exit(code: Option<i32>) -> bool {
+pub(super) fn is_own_exit(code: Option<i32>) -> bool {
     code.is_some_and(|code| !(129..=192).contains(&code))
 }
 
 impl<'a> Saver<'a> {
     /// Copies the outputs that the attempt starts from: they are the earlier versions of the files that it rewrites.
-    pub async fn begin(work: &'a Attempt, place: &'a AttemptDir, outputs: (PathBuf, PathBuf)) -> Self {
-        let may_have_checkpoint = work.key.1 > 1 && work.extras.checkpoint.is_some();
-        let (stage, unfinished, incomplete) = Default::default();
-        let mut saver = Self { work, place, outputs, stage, copy: None, unfinished, incomplete, may_have_checkpoint };
+    pub async fn begin(work: &'a Attempt, place: &'a AttemptDir, outputs: (PathBuf, PathBuf)) -> Result<Self, Failure> {
+        let mut saver = Self {
+            work,
+            place,
+            outputs,
+            stage: Arc::default(),
+            copy: None,
+            unfinished: BTreeSet::new(),
+            has_looked_before_signal: false,
+            may_have_checkpoint: work.key.1 > 1 && work.extras.checkpoint.is_some(),
+            sent: 0,
+            last_save: None,
+            was_command_seen: false,
+            has_command_ended: false,
+        };
+        if work.extras.is_run {
+            saver.prepare_last_save().await?;
+        }
         // If this fails, so does the first save, which says why.
         if work.extras.checkpoint.is_some()
             && let Ok(listing) = saver.list(vec![], BTreeSet::new()).await
@@ -147,7 +181,7 @@ impl<'a> Saver<'a> {
             saver.send(Saved::Start(archive.stamp())).await;
             sleep(FILE_TICK).await;
         }
-        saver
+        Ok(saver)
     }
 
     /// Saves at the job's interval until `run` ends. After that, nobody enters the job.
@@ -155,13 +189,22 @@ impl<'a> Saver<'a> {
         let (run, entrance) = (pin!(run), self.work.extras.entrance.as_deref());
         let requested = self.work.extras.requested_save.as_deref();
         requested.inspect(|requested| requested.set_running(true));
-        let Err(end) = match self.work.extras.save_every {
-            Some(every) => self.save_until_end(&mut Guarded::new(job, entrance), every, run).await,
+        let (place, stage) = (self.place, Arc::clone(&self.stage));
+        let release = || {
+            let stage = Arc::clone(&stage);
+            place.write(move |_| stage.lock().iter_mut().for_each(Stage::release))
+        };
+        let mut job = Guarded::new(job, entrance);
+        let Err(end) = match self.work.extras.save_every.zip(self.work.extras.checkpoints_to.as_ref()) {
+            Some((every, to)) => tokio::select! {
+                end = self.save_until_end(&mut job, every, run) => end,
+                never = to.room.on_shortage(release) => never,
+            },
             None => Err(run.await),
         };
+        drop(job);
         requested.inspect(|requested| requested.set_running(false));
         entrance.inspect(|entrance| entrance.close());
-        self.work.extras.outage_time.note_program_end(clock::instant());
         end
     }
 
@@ -238,6 +281,7 @@ impl<'a> Saver<'a> {
         mut run: Pin<&mut impl Future<Output = T>>,
     ) -> Result<Result<(), String>, T> {
         let saved = match self.pause_when_quiet(job, wait, run.as_mut()).await? {
+            Ok(_) if self.has_command_ended => Ok(()),
             Ok(listing) => self.save(listing, occasion).await,
             Err(why) => Err(why),
         };
@@ -256,23 +300,23 @@ impl<'a> Saver<'a> {
         let Some(every) = self.work.extras.save_every else { return true };
         let never = pin!(std::future::pending::<!>());
         let Ok(listing) = self.pause_when_quiet(job, (every / 10).min(LAST_WAIT_MAX), never).await;
+        self.has_looked_before_signal = listing.is_ok();
+        if self.has_command_ended {
+            return false;
+        }
         let saved = async { self.save(listing?, Occasion::Usual).await }.await;
         let is_packed = saved.is_ok();
         self.report(saved).await;
         is_packed
     }
 
-    /// Whether the files of a program that has failed are saved. A run's are also after a signal that asks it to end,
-    /// and after any other if it would otherwise return nothing.
-    pub fn saves_after_exit(&self, code: Option<i32>) -> bool {
-        let has_nothing_else = code.is_some() && !self.may_have_checkpoint;
-        is_own_exit(code) || (self.work.extras.is_run && (is_terminated(code) || has_nothing_else))
+    fn is_disk_full(&self) -> bool {
+        machine::used_and_free_bytes(&self.place.directory).is_some_and(|(_, free)| free < FULL_BYTES)
     }
 
     /// Returns true, and reports the save as failed, if the job's checkpoint is better than its files on a full disk.
-    pub async fn keeps_checkpoint_for_full_disk(&self) -> bool {
-        let is_full = machine::used_and_free_bytes(&self.place.directory).is_some_and(|(_, free)| free < FULL_BYTES);
-        let keeps = is_full && self.may_have_checkpoint;
+    pub async fn keeps_checkpoint_for_full_disk(&mut self) -> bool {
+        let keeps = self.may_have_checkpoint && self.is_disk_full();
         if keeps {
             self.send(Saved::Failed("the worker's disk is full, so the newest files may be incomplete".to_owned()))
                 .await;
@@ -280,29 +324,17 @@ impl<'a> Saver<'a> {
         keeps
     }
 
-    /// For a job whose processes have ended. `was_killed` says that one of them needed SIGKILL.
+    /// For a job that is no run, and whose processes have ended. `was_killed` says that one of them needed SIGKILL.
     pub async fn save_ended(&mut self, exit_code: Option<i32>, was_killed: bool) {
-        let mut doubtful = match (is_own_exit(exit_code), was_killed) {
+        let doubtful = match (is_own_exit(exit_code), was_killed) {
             (true, false) => BTreeSet::new(),
             (true, true) => self.unfinished.clone(),
-            (false, _) if is_terminated(exit_code) && (!was_killed || self.work.extras.is_run) => {
-                self.unfinished.clone()
-            }
-            (false, _) if !was_killed && self.saves_after_exit(exit_code) => BTreeSet::new(),
+            (false, false) if is_terminated(exit_code) => self.unfinished.clone(),
             (false, _) => return,
         };
-        if self.keeps_checkpoint_for_full_disk().await {
-            return;
+        if !self.keeps_checkpoint_for_full_disk().await {
+            self.save_after_end(doubtful, Occasion::Usual).await;
         }
-        if self.work.extras.is_run {
-            // The lines that a log has so far are better than no file.
-            self.incomplete = doubtful.extract_if(.., |name| !self.has_version_of(name)).collect();
-        }
-        self.save_after_end(doubtful, Occasion::Usual).await;
-    }
-
-    fn has_version_of(&self, name: &Path) -> bool {
-        self.stage.lock().as_ref().is_some_and(|stage| stage.has_version_of(&self.outputs.0.join(name)))
     }
 
     /// Stores the outputs of a job that has succeeded, if a result of `result_max` bytes cannot have all of them, or if
@@ -325,10 +357,7 @@ impl<'a> Saver<'a> {
             self.work.extras.checkpoints_to.iter().for_each(|to| to.has_final.store(true, Ordering::Relaxed));
             self.until_copied().await;
             self.save_after_end(BTreeSet::new(), Occasion::Final).await;
-            // A run's result is small, and must be on the disk if this save has to wait.
-            if !self.work.extras.is_run {
-                self.until_copied().await;
-            }
+            self.until_copied().await;
         }
     }
 
@@ -361,7 +390,12 @@ impl<'a> Saver<'a> {
     /// Pauses the job, and lists its outputs.
     async fn look(&mut self, job: &mut impl Pausable) -> Result<Listing, String> {
         let pids = job.pause().await.map_err(|why| format!("the worker cannot pause the job: {why}"))?;
-        self.list(pids, BTreeSet::new()).await
+        let listing = self.list(pids.clone(), BTreeSet::new()).await;
+        // After the listing, which a dead command's files look whole to.
+        if self.work.extras.is_run {
+            self.note_command(&pids);
+        }
+        listing
     }
 
     /// The `doubtful` files count as open for writing.
@@ -381,15 +415,29 @@ impl<'a> Saver<'a> {
     }
 
     async fn pack(&self, listing: Listing) -> Result<Packed, String> {
-        self.with_stage(move |stage, max_bytes, stop| stage.pack(&listing, max_bytes, stop)).await
+        let room = self.work.extras.checkpoints_to.as_ref().map(|to| Arc::clone(&to.room)).unwrap_or_default();
+        let disk = self.place.directory.clone();
+        let packed = self.with_stage(move |stage, max_bytes, stop| {
+            if room.fits(stage.need(&listing), &disk) {
+                return stage.pack(&listing, max_bytes, stop).map(Some);
+            }
+            stage.skip(&listing);
+            Ok(None)
+        });
+        packed.await?.ok_or_else(|| NO_ROOM.to_owned())
+    }
+
+    /// The attempt's run time.
+    fn used(&self) -> Duration {
+        let elapsed = self.work.extras.checkpoints_to.as_ref().map_or(Duration::ZERO, |to| to.began.elapsed());
+        self.work.extras.outage_time.subtract_from(elapsed, clock::instant())
     }
 
     async fn save(&mut self, listing: Listing, occasion: Occasion) -> Result<(), String> {
-        let left_out = listing.left_out().chain(&self.incomplete).cloned().collect();
+        let left_out = listing.left_out().cloned().collect();
         let archive = Arc::new(self.pack(listing).await?);
         self.may_have_checkpoint = true;
-        let used = self.work.extras.checkpoints_to.as_ref().map_or(Duration::ZERO, |to| to.began.elapsed());
-        let used = self.work.extras.outage_time.subtract_from(used);
+        let used = self.used();
         let (done, copy) = oneshot::channel();
         self.copy = Some(copy);
         self.send(Saved::Checkpoint(Checkpoint { archive, used, left_out, occasion, done })).await;
@@ -403,13 +451,14 @@ impl<'a> Saver<'a> {
         outcome
     }
 
-    async fn report(&self, saved: Result<(), String>) {
+    async fn report(&mut self, saved: Result<(), String>) {
         if let Err(why) = saved {
             self.send(Saved::Failed(why)).await;
         }
     }
 
-    async fn send(&self, saved: Saved) {
+    async fn send(&mut self, saved: Saved) {
+        self.sent += u32::from(!matches!(saved, Saved::Start(_)));
         if let Some(destination) = &self.work.extras.checkpoints_to {
             // The receiver lives as long as the run.
             let _ = destination.queue.send(saved).await;
@@ -452,6 +501,9 @@ fn with_fix(error: &archive::Error) -> String {
              with a higher outputs.store_bytes and limits.max_output_bytes"
         ),
         archive::Error::Special(_) => "the job has removed or replaced the directory outputs".to_owned(),
-        _ => format!("the worker cannot copy the outputs: {error}; its disk needs room for them twice"),
+        archive::Error::Changed(name) => {
+            format!("{name:?} is being written, and the worker had no room to keep its copy")
+        }
+        _ => format!("the worker cannot copy the outputs: {error}"),
     }
 }

@@ -15,6 +15,7 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 use tokio::sync::{OnceCell, RwLock};
 
+use super::last_save::{self, LastSave};
 use super::orphans;
 use crate::attempts::running_attempts::{Key, key_in_name};
 
@@ -68,9 +69,13 @@ impl<'a> GroupNote<'a> {
     }
 }
 
+pub fn work_directory(data_dir: &Path) -> PathBuf {
+    data_dir.join("work")
+}
+
 impl Workspace {
-    /// Opens the workspace. Kills and removes what an earlier process left, and returns the interrupted attempts. In a
-    /// copy of a workspace, the attempts are those of another worker: they are neither killed nor returned.
+    /// Opens the workspace. Kills and removes what an earlier process left, except the outputs of runs, and returns the
+    /// interrupted attempts. In a copy of a workspace, those of the other worker are neither killed nor returned.
     ///
     /// # Errors
     ///
@@ -80,8 +85,10 @@ impl Workspace {
         // Absolute, because commands run in directories below it.
         let workspace = Self { root: root.canonicalize()? };
         orphans::kill_all(&workspace.root);
+        LastSave::rescue_all(&workspace.root)?;
         let entries = fs::read_dir(&workspace.root)?.map(|entry| entry.map(|entry| entry.path()));
-        let paths = entries.collect::<io::Result<Vec<PathBuf>>>()?;
+        let mut paths = entries.collect::<io::Result<Vec<PathBuf>>>()?;
+        paths.retain(|path| !path.ends_with(last_save::DIRECTORY));
         // Before the notes are removed.
         let interrupted = paths.iter().filter(|path| path.is_dir() && !orphans::is_copy(path));
         // The directory of a kept process or of a trial has the number 0.

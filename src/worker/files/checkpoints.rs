@@ -1,11 +1,12 @@
 //! Gets the checkpoints of attempts into the cluster. [`crate::executor`] packs them.
 //!
 //! An attempt stores its checkpoints one after the other. Coordinators can read one only while it is being stored.
-//! The last one of a run is not lost if that fails: see [`last_save`].
+//! A run also has a [`last_save`], which stays until the cluster has it.
 //!
 //! Invariant: the directory `checkpoints` has files only while a save is under way, or a split checkpoint is fetched.
 
 mod last_save;
+mod migration;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,17 +24,15 @@ use ciro_blobs::blob_store::{BlobStore, Missing};
 use ciro_blobs::checkpoint::Packed;
 use ciro_domain::Digest;
 use ciro_domain::files::{FileRef, PARTS_MAX};
-use ciro_domain::jobs::checkpoints::ATTEMPT_ENDED;
 use ciro_domain::jobs::checkpoints::history::TEXT_MAX;
 use ciro_mesh::Lane;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-pub(crate) use self::last_save::LastSave;
-use self::last_save::keep;
-use crate::attempts::outage_time::OutageTime;
+use self::last_save::Kept;
+pub(crate) use self::last_save::{Delivered, Delivery};
 use crate::cluster::coordinator_client::{ANSWER_LIMIT, CoordinatorClient};
-use crate::executor::{Attempt, Checkpoint, Destination, Occasion, Outcome, Saved};
+use crate::executor::{Attempt, Checkpoint, CopyRoom, Destination, NO_ROOM_FOR_COPY, Occasion, Outcome, Saved};
 use crate::owner::status::Unsaved;
 
 /// Failed requests after which a checkpoint is given up, and the pause between two requests.
@@ -53,26 +52,25 @@ pub(crate) struct Store {
     /// Split checkpoints that are being fetched. They may be larger than the cache.
     pub fetched: BlobStore,
     offers: Arc<Mutex<Vec<Weak<Offer>>>>,
+    preparing: Arc<Preparing>,
+    pub room: Arc<CopyRoom>,
 }
+
+/// Each last save has a clone of the inner value until coordinators can read it.
+#[derive(Debug, Default)]
+struct Preparing(Arc<()>);
 
 #[derive(Debug)]
 struct Offer {
-    archive: Archive,
+    archive: Arc<Packed>,
     file: FileRef,
     parts: Vec<FileRef>,
-    /// The place of each part in the archive, or of the whole if there are none.
+    /// The place of each part in the archive, and of the whole.
     places: BTreeMap<Digest, Range<u64>>,
 }
 
-#[derive(Clone, Debug)]
-enum Archive {
-    Staged(Arc<Packed>),
-    /// It is one file in this store.
-    Kept(BlobStore),
-}
-
 impl Store {
-    /// The attempts of an earlier process have ended, so its checkpoints are removed, except last saves. Blocks.
+    /// The attempts of an earlier process have ended, so its checkpoints are removed. Blocks.
     pub fn open(directory: &Path) -> io::Result<Self> {
         let fetched = BlobStore::open(directory, u64::MAX, Duration::MAX)?;
         fetched.digests().iter().for_each(|digest| fetched.discard(digest));
@@ -81,7 +79,18 @@ impl Store {
         paths
             .filter(|path| path.extension().is_some_and(|it| it == STAGE))
             .for_each(|it| drop(std::fs::remove_dir_all(it)));
-        Ok(Self { directory: directory.to_owned(), fetched, offers: Arc::default() })
+        Ok(Self {
+            directory: directory.to_owned(),
+            fetched,
+            offers: Arc::default(),
+            preparing: Arc::default(),
+            room: Arc::default(),
+        })
+    }
+
+    /// Whether the digests of a last save are not known yet, so that no archive is certainly gone.
+    pub fn is_preparing(&self) -> bool {
+        Arc::strong_count(&self.preparing.0) > 1
     }
 
     pub async fn read(&self, digest: &Digest, offset: u64, length: u32) -> Result<bytes::Bytes, Missing> {
@@ -90,26 +99,22 @@ impl Store {
         let (place, offer) = found.ok_or(Missing::Gone)?;
         let start = place.start.saturating_add(offset);
         let end = start.checked_add(length.into()).filter(|end| *end <= place.end).ok_or(Missing::Range)?;
-        let archive = match offer.archive.clone() {
-            Archive::Staged(archive) => archive,
-            Archive::Kept(outputs) => return outputs.read(&offer.file.sha256, start, length).await,
-        };
-        let read = Tasks::new().spawn_blocking(move || archive.read(start..end)).await;
-        Ok(read.map_err(io::Error::other)??.into())
-    }
-
-    async fn offer(&self, archive: Arc<Packed>, file_max: u64) -> Result<Arc<Offer>, String> {
-        let offer = Tasks::new().spawn_blocking(move || Offer::of(archive, file_max)).await;
-        Ok(self.publish(offer.map_err(|error| error.to_string())??))
+        let read = Tasks::new().spawn_blocking(move || offer.archive.read(start..end)).await;
+        match read.map_err(io::Error::other)? {
+            // Its copies have made room, or the owner has removed it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Missing::Gone),
+            read => Ok(read?.into()),
+        }
     }
 
     /// Coordinators can read the archive until the offer is dropped.
-    fn publish(&self, offer: Offer) -> Arc<Offer> {
-        let offer = Arc::new(offer);
+    async fn offer(&self, archive: Arc<Packed>, file_max: u64) -> Result<Arc<Offer>, String> {
+        let offer = Tasks::new().spawn_blocking(move || Offer::of(archive, file_max)).await;
+        let offer = Arc::new(offer.map_err(|error| error.to_string())??);
         let mut offers = self.offers.lock();
         offers.retain(|known| known.strong_count() > 0);
         offers.push(Arc::downgrade(&offer));
-        offer
+        Ok(offer)
     }
 }
 
@@ -123,8 +128,9 @@ impl Offer {
         let (file, parts) =
             archive.digests(&places).map_err(|error| format!("the worker's disk has failed: {error}"))?;
         let files = if parts.is_empty() { std::slice::from_ref(&file) } else { &parts };
-        let places = files.iter().map(|file| file.sha256).zip(places).collect();
-        Ok(Self { archive: Archive::Staged(archive), file, parts, places })
+        let mut places: BTreeMap<_, _> = files.iter().map(|file| file.sha256).zip(places).collect();
+        places.insert(file.sha256, 0..file.size);
+        Ok(Self { archive, file, parts, places })
     }
 }
 
@@ -138,31 +144,31 @@ pub(crate) struct Checkpoints {
     /// Each attempt that may still save has a clone.
     attempts: Arc<()>,
     pub unsaved: Mutex<Unsaved>,
+    pub kept: Mutex<Kept>,
 }
 
 /// The saves of one attempt that have not begun.
 pub(crate) struct Backlog {
     queue: mpsc::Receiver<Saved>,
-    pub has_final: Arc<AtomicBool>,
 }
 
 impl Backlog {
-    /// Whether a request that has failed would keep a run's newest files from becoming durable.
-    fn is_pressing(&self, work: &Attempt, occasion: Occasion) -> bool {
-        let awaits_final = occasion != Occasion::Final && self.has_final.load(Ordering::Relaxed);
-        work.extras.is_run && (awaits_final || !self.queue.is_empty() || self.queue.is_closed())
-    }
-
-    /// Whether the attempt's result is known, and no save follows.
-    fn has_ended(&self) -> bool {
-        self.queue.is_closed() && self.queue.is_empty()
+    /// Whether a request that has failed keeps a newer save of a run waiting.
+    fn is_pressing(&self, work: &Attempt) -> bool {
+        work.extras.is_run && !self.queue.is_empty()
     }
 }
 
-#[derive(PartialEq, Eq)]
-enum Asked {
+/// The outcome of a request. The texts are causes.
+enum Answer {
     Accepted,
-    Interrupted,
+    Refused(String),
+    /// No coordinator could carry it out.
+    Failed(String),
+    GaveWay,
+    /// These two are for last saves.
+    Needless,
+    Kept(String),
 }
 
 /// The saves of one attempt so far.
@@ -193,12 +199,24 @@ fn has_save_to_spare(saves: u32, run_time: Duration, every: Duration) -> bool {
 
 impl Checkpoints {
     pub fn new(store: Store, coordinators: CoordinatorClient, grace_max: Duration) -> Self {
-        let is_stopping = AtomicBool::new(false);
-        Self { store, coordinators, grace_max, is_stopping, attempts: Arc::default(), unsaved: Mutex::default() }
+        Self {
+            store,
+            coordinators,
+            grace_max,
+            is_stopping: AtomicBool::new(false),
+            attempts: Arc::default(),
+            unsaved: Mutex::default(),
+            kept: Mutex::default(),
+        }
     }
 
     pub fn is_idle(&self) -> bool {
         Arc::strong_count(&self.attempts) == 1
+    }
+
+    /// A stop of the worker waits until this is dropped.
+    pub fn begin_saving(&self) -> Arc<()> {
+        Arc::clone(&self.attempts)
     }
 
     /// Lets an attempt save up to `max_bytes`, and tells its client how it starts.
@@ -213,18 +231,16 @@ impl Checkpoints {
         }
         let (queue, saved) = mpsc::channel(WAITING_MAX);
         let stage = self.store.directory.join(format!("{}-{}.{STAGE}", work.key.0, work.key.1));
-        let backlog = Backlog { queue: saved, has_final: Arc::default() };
-        let has_final = Arc::clone(&backlog.has_final);
-        work.extras.checkpoints_to = Some(Destination { queue, began, stage, max_bytes, has_final });
-        backlog
+        let room = Arc::clone(&self.store.room);
+        let (has_final, last) = Default::default();
+        work.extras.checkpoints_to = Some(Destination { queue, began, stage, max_bytes, has_final, room, last });
+        Backlog { queue: saved }
     }
 
-    /// Stores the checkpoints of an attempt until their sender is dropped. Returns what is left to [deliver](Self::deliver).
-    pub async fn store_all(&self, work: &Attempt, mut backlog: Backlog, outputs: &BlobStore) -> Option<LastSave> {
-        let _active = Arc::clone(&self.attempts);
+    /// Stores the checkpoints of an attempt until their sender is dropped.
+    pub async fn store_all(&self, work: &Attempt, mut backlog: Backlog) {
         let mut progress = Progress { file: work.extras.checkpoint, ..Progress::default() };
-        // The archive of a run stays until the next save, since none may follow.
-        let (mut last_failure, mut unstored) = (None, None);
+        let mut last_failure = None;
         while let Some(saved) = backlog.queue.recv().await {
             let number = progress.number + 1;
             let stored = match saved {
@@ -238,20 +254,12 @@ impl Checkpoints {
                     Ok(())
                 }
                 Saved::Checkpoint(checkpoint) => {
-                    let stored = match self.store(work, &checkpoint, &mut progress, &backlog, outputs).await {
-                        Ok(Some(save)) => return Some(self.postpone(work, save).await),
-                        Ok(None) => Ok(()),
-                        Err(why) => Err(why),
-                    };
-                    unstored = (stored.is_err() && work.extras.is_run).then_some(checkpoint.archive);
+                    let stored = self.store(work, &checkpoint, &mut progress, &backlog).await;
                     // The saver may have stopped waiting.
                     let _ = checkpoint.done.send(if stored.is_ok() { Outcome::Stored } else { Outcome::Failed });
                     stored
                 }
-                Saved::Failed(why) => {
-                    unstored = None;
-                    Err(why)
-                }
+                Saved::Failed(why) => Err(why),
             };
             last_failure = stored.err();
             if let Some(why) = &last_failure {
@@ -259,37 +267,20 @@ impl Checkpoints {
                 self.report_failure(work, number, why, &backlog).await;
             }
         }
-        let why = last_failure?;
-        self.count_unsaved(work, &why);
-        // After the end of its attempt, no job would name the archive.
-        if !work.extras.is_run || why.contains(ATTEMPT_ENDED) {
-            return None;
+        if let Some(why) = last_failure.filter(|_| !work.extras.is_run) {
+            let mut unsaved = self.unsaved.lock();
+            *unsaved = Unsaved { attempts: unsaved.attempts + 1, last_cause: text(work, &why) };
         }
-        let mut notice = SaveCheckpoint { failure: text(work, &why), is_last: true, ..request(work, progress.number) };
-        if let Some(archive) = unstored.filter(|archive| !archive.is_empty()) {
-            match keep(&archive, outputs).await {
-                Ok(file) => notice.kept = Some(wire::file_to_proto(file)),
-                Err(error) => work.tell(&format!("the worker cannot keep the last checkpoint either: {error}")),
-            }
-        }
-        Some(self.postpone(work, notice).await)
     }
 
-    fn count_unsaved(&self, work: &Attempt, why: &str) {
-        let mut unsaved = self.unsaved.lock();
-        *unsaved = Unsaved { attempts: unsaved.attempts + 1, last_cause: text(work, why) };
-    }
-
-    /// After a failed try, a run's save gives way to a later one. Its last save is then written to `outputs`, and the
-    /// request is returned.
+    /// After a failed try, a run's save gives way to a later one.
     async fn store(
         &self,
         work: &Attempt,
         checkpoint: &Checkpoint,
         progress: &mut Progress,
         backlog: &Backlog,
-        outputs: &BlobStore,
-    ) -> Result<Option<SaveCheckpoint>, String> {
+    ) -> Result<(), String> {
         let Checkpoint { ref archive, used, ref left_out, occasion, .. } = *checkpoint;
         let is_final = occasion == Occasion::Final;
         let (left_out, stamp) = (text(work, &names(left_out)), archive.stamp());
@@ -302,7 +293,7 @@ impl Checkpoints {
         if archive.is_empty() && !left_out.is_empty() {
             return Err(format!("the job has only {left_out}; close a file, or open it to append"));
         } else if archive.is_empty() || (progress.stamp == Some(stamp) && !is_final) {
-            return Ok(None);
+            return Ok(());
         }
         let offer = self.store.offer(Arc::clone(archive), work.extras.file_max_bytes).await?;
         if progress.file != Some(offer.file) || is_final {
@@ -315,57 +306,43 @@ impl Checkpoints {
                 is_final,
                 ..request(work, progress.number)
             };
-            let outage = &*work.extras.outage_time;
-            let gives_way = || backlog.is_pressing(work, occasion);
-            if self.ask(&save, FAILURES_MAX, Some(outage), gives_way).await? == Asked::Interrupted {
-                if !backlog.has_ended() {
-                    return Ok(None);
-                }
-                let began = clock::instant();
-                let kept = keep(archive, outputs).await;
-                outage.add(began, clock::instant());
-                if kept.is_ok() {
-                    return Ok(Some(save));
-                }
-                self.ask(&save, FAILURES_MAX, Some(outage), || false).await?;
+            match self.ask(&save, FAILURES_MAX, || backlog.is_pressing(work) || archive.is_released()).await {
+                Answer::Accepted | Answer::Needless => {}
+                Answer::GaveWay if archive.is_released() => return Err(NO_ROOM_FOR_COPY.to_owned()),
+                Answer::GaveWay => return Ok(()),
+                Answer::Refused(why) | Answer::Failed(why) | Answer::Kept(why) => return Err(why),
             }
             let ((job, attempt), number) = (work.key, progress.number);
             tracing::info!(%job, attempt, number, bytes = offer.file.size, parts = offer.parts.len(), "checkpoint stored");
         }
         (progress.stamp, progress.file) = (Some(stamp), Some(offer.file));
-        Ok(None)
+        Ok(())
     }
 
     async fn report_failure(&self, work: &Attempt, number: u32, why: &str, backlog: &Backlog) {
         tell_failure(work, number, why);
         let notice = SaveCheckpoint { failure: text(work, why), ..request(work, number) };
-        let gives_way = || backlog.is_pressing(work, Occasion::Usual);
         // The log has the cause in any case.
-        let _ = self.ask(&notice, NOTICE_FAILURES_MAX, Some(&work.extras.outage_time), gives_way).await;
+        self.ask(&notice, NOTICE_FAILURES_MAX, || backlog.is_pressing(work)).await;
     }
 
     /// Stays with one coordinator while that copies. The coordinator limits the time without progress. An outage
     /// uses no tries unless the worker stops, since this save may be the only copy of finished work.
     ///
-    /// The time of each failed try goes to `outage`, and then `gives_way` can end the tries.
-    async fn ask(
-        &self,
-        save: &SaveCheckpoint,
-        failures_max: u32,
-        outage: Option<&OutageTime>,
-        gives_way: impl Fn() -> bool,
-    ) -> Result<Asked, String> {
+    /// After each failed try, `gives_way` can end the tries.
+    async fn ask(&self, save: &SaveCheckpoint, failures_max: u32, gives_way: impl Fn() -> bool) -> Answer {
         let request = wire::encode(&FileRequest { body: Some(file_request::Body::Save(save.clone())) });
         let mut why = "no coordinator has answered".to_owned();
         let mut failures = 0;
         while failures < failures_max {
-            let began = clock::instant();
             if let Some(node) = self.coordinators.next() {
                 let ask = || self.coordinators.mesh.request(node, Lane::Files, request.clone(), ANSWER_LIMIT);
                 while let Some(FileReply { code, detail, .. }) = ask().await.ok().and_then(wire::decode) {
                     match code.as_str() {
-                        "" => return Ok(Asked::Accepted),
-                        "refused" => return Err(detail),
+                        "" => return Answer::Accepted,
+                        "refused" => return Answer::Refused(detail),
+                        wire::NEEDLESS => return Answer::Needless,
+                        wire::KEPT => return Answer::Kept(detail),
                         "copying" => tokio::time::sleep(PAUSE).await,
                         _ => {
                             why = detail;
@@ -377,14 +354,11 @@ impl Checkpoints {
             }
             failures += u32::from(!self.coordinators.is_cut_off() || self.is_stopping.load(Ordering::Relaxed));
             tokio::time::sleep(PAUSE).await;
-            if let Some(outage) = outage {
-                outage.add(began, clock::instant());
-            }
             if gives_way() {
-                return Ok(Asked::Interrupted);
+                return Answer::GaveWay;
             }
         }
-        Err(why)
+        Answer::Failed(why)
     }
 }
 

@@ -4,9 +4,10 @@
 //! large the cache may be.
 //!
 //! Invariant: it removes only cached files, images that this worker has pulled, and outputs that a coordinator has just
-//! declared as not needed. The key, reports, checkpoints and the files of running attempts stay.
+//! declared as not needed. The key, reports, last saves and the files of running attempts stay. The copies that saves
+//! make never count against a job.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +25,7 @@ use super::shared_files::SharedFiles;
 use crate::attempts::running_attempts::{Key, key_in_name};
 use crate::cluster::coordinator_client::CoordinatorClient;
 use crate::cluster::outbox::Outbox;
-use crate::executor::{ContainerType, remove_tree, tree_bytes};
+use crate::executor::{ContainerType, LastSave, remove_tree, tree_bytes, work_directory};
 use crate::machine;
 use crate::owner::status::DiskUsage;
 
@@ -55,6 +56,8 @@ pub(crate) struct State {
     measured: Mutex<Measured>,
     /// The bytes in the directory of each attempt, at that measurement.
     attempts: Mutex<Vec<(u64, Key)>>,
+    /// The bytes of each last save. They never change, so each is measured once.
+    last_saves: Mutex<BTreeMap<Key, u64>>,
     /// The bytes that a skipped job has lacked.
     wanted: AtomicU64,
 }
@@ -62,6 +65,8 @@ pub(crate) struct State {
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Measured {
     pub usage: DiskUsage,
+    /// The owner's limit, or else the size of the disk.
+    pub capacity_bytes: u64,
     /// The attempt that has taken the worker beyond its limit.
     pub too_large: Option<Key>,
 }
@@ -84,36 +89,49 @@ impl Disk {
     /// Blocks.
     pub fn measure(&self) {
         let of = |name: &str| tree_bytes(&[self.data_dir.join(name)], u64::MAX).unwrap_or(0);
-        let attempts = self.attempts();
+        let (attempts, copies) = (self.attempts(), of("checkpoints"));
         let mut usage = DiskUsage {
             cache_bytes: self.cache.used(),
-            jobs_bytes: attempts.iter().map(|(bytes, _)| bytes).sum::<u64>() + of("checkpoints"),
+            jobs_bytes: attempts.iter().map(|(bytes, _)| bytes).sum::<u64>() + copies,
+            last_saves_bytes: self.last_saves_bytes(),
             outputs_bytes: self.outputs.used(),
             images_bytes: self.containers.as_ref().map_or(0, |it| it.pulled.bytes()),
             other_bytes: self.logs.bytes() + of("modules") + of("outbox"),
             limit_bytes: self.limit,
             for_jobs_bytes: u64::MAX,
         };
-        let kept = usage.outputs_bytes + usage.images_bytes + usage.other_bytes;
-        let by_disk = machine::used_and_free_bytes(&self.data_dir).map(|(used, free)| {
+        let space = machine::used_and_free_bytes(&self.data_dir);
+        let by_disk = space.map(|(used, free)| {
             (free + usage.cache_bytes + usage.jobs_bytes).saturating_sub((used + free) / 100 * FREE_PERCENT)
         });
-        let by_limit = self.limit.map(|limit| limit.saturating_sub(kept));
+        let by_limit = self.limit.map(|limit| limit.saturating_sub(usage.kept_bytes()));
         usage.for_jobs_bytes = by_disk.into_iter().chain(by_limit).min().unwrap_or(u64::MAX);
         self.state.attempts.lock().clone_from(&attempts);
         let mut measured = self.state.measured.lock();
         // After the first measurement beyond the limit, the cache and the rest get their chance to shrink.
-        let excess = usage.excess().min(measured.usage.excess());
+        let excess = usage.excess().min(measured.usage.excess()).saturating_sub(copies);
         let largest = attempts.into_iter().max().filter(|(bytes, _)| excess > 0 && *bytes >= excess);
-        *measured = Measured { usage, too_large: largest.map(|(_, key)| key) };
+        let capacity_bytes = self.limit.into_iter().chain(space.map(|(used, free)| used + free)).min();
+        let too_large = largest.map(|(_, key)| key);
+        *measured = Measured { usage, capacity_bytes: capacity_bytes.unwrap_or(u64::MAX), too_large };
     }
 
     fn attempts(&self) -> Vec<(u64, Key)> {
-        let entries = self.data_dir.join("work").read_dir().into_iter().flatten().flatten();
+        let entries = work_directory(&self.data_dir).read_dir().into_iter().flatten().flatten();
         let sized = |entry: std::fs::DirEntry| {
-            Some((tree_bytes(&[entry.path()], u64::MAX).unwrap_or(0), key_in_name(&entry.file_name())?))
+            let key = key_in_name(&entry.file_name())?;
+            Some((tree_bytes(&[entry.path()], u64::MAX).unwrap_or(0), key))
         };
         entries.filter_map(sized).collect()
+    }
+
+    fn last_saves_bytes(&self) -> u64 {
+        let mut known = self.state.last_saves.lock();
+        let measure = |save: &LastSave| tree_bytes(&[save.outputs()], u64::MAX).unwrap_or(0);
+        let sized = |save: LastSave| (save.key, known.get(&save.key).copied().unwrap_or_else(|| measure(&save)));
+        let saves = LastSave::all(&work_directory(&self.data_dir)).into_iter().filter(LastSave::has_files);
+        *known = saves.map(sized).collect();
+        known.values().sum()
     }
 
     async fn measure_and_shrink(self: &Arc<Self>) {
@@ -179,7 +197,7 @@ impl Cleaner {
         let needed: BTreeSet<Digest> = needed.sha256.iter().filter_map(|digest| wire::digest(digest)).collect();
         // Listed again, because a job may have written the same output meanwhile.
         let spare = self.disk.outputs.stored_before(known_until).into_iter().filter(|digest| !needed.contains(digest));
-        // The cluster lacks a checkpoint that is kept here, and does not list it.
+        // A worker of 0.7.0 has kept its last saves here. The cluster lacks those, and does not list them.
         let is_kept = |digest: &Digest| self.disk.outputs.pin(digest).is_some_and(|pin| is_checkpoint(&pin.path()));
         spare.filter(|digest| !is_kept(digest)).for_each(|digest| self.disk.outputs.discard(&digest));
         Some(())

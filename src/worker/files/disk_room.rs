@@ -54,9 +54,15 @@ impl DiskRoom {
         room
     }
 
-    /// The most that the cache may have now.
-    pub(crate) fn cache_limit(&self) -> u64 {
-        self.for_jobs.saturating_sub(self.copies()).max(cached(self.held.values())).min(self.cache_max)
+    /// The most that the cache may have now, if saves need these bytes for their copies.
+    pub(crate) fn cache_limit(&self, for_saves: u64) -> u64 {
+        let left = self.for_jobs.saturating_sub(self.copies()).saturating_sub(for_saves);
+        left.max(cached(self.held.values())).min(self.cache_max)
+    }
+
+    /// The bytes that the running jobs leave, if the cache gives way. `None` if they take more than there is.
+    pub(crate) fn spare(&self) -> Option<u64> {
+        self.for_jobs.checked_sub(self.in_attempts)?.checked_sub(cached(self.held.values()))
     }
 
     fn copies(&self) -> u64 {
@@ -91,10 +97,10 @@ mod tests {
         let (mut room, key) = (DiskRoom { cache_max: 16, for_jobs: 20, ..DiskRoom::UNLIMITED }, (JobId([1; 16]), 1));
         room.hold(key, Some(need(7, 10, 5)));
         let checks = [need(7, 10, 5), need(8, 10, 0), need(7, 10, 6)].map(|need| room.check(Some(&need)).err());
-        assert_eq!((checks, room.cache_limit()), ([None, Some(Skip::Cache), Some(Skip::Disk)], 15));
+        assert_eq!((checks, room.cache_limit(0)), ([None, Some(Skip::Cache), Some(Skip::Disk)], 15));
         room.in_attempts = 19;
-        assert_eq!((room.cache_limit(), room.check(None)), (10, Ok(())), "the files of a running job stay");
+        assert_eq!((room.cache_limit(0), room.check(None)), (10, Ok(())), "the files of a running job stay");
         room.release(key);
-        assert_eq!((room.cache_limit(), room.shortfall(&need(8, 15, 7))), (1, 2));
+        assert_eq!((room.cache_limit(0), room.shortfall(&need(8, 15, 7))), (1, 2));
     }
 }

@@ -229,6 +229,7 @@ impl Monitor {
             ssh: ssh_connections(&activity),
             kept: runner.map(|runner| runner.executor.kept.status()).unwrap_or_default(),
             unsaved: runner.map(|runner| runner.checkpoints.unsaved.lock().clone()).unwrap_or_default(),
+            kept_saves: runner.map(|runner| runner.checkpoints.kept.lock().all()).unwrap_or_default(),
             unstored_outputs: standing.needed_outputs.map(|needed| needed.sha256.len()),
             trusted: standing.trusted,
             reputation: standing.reputation,

@@ -28,6 +28,8 @@ pub struct Status {
     /// The idle processes that wait for the next job.
     pub kept: Vec<KeptProcess>,
     pub unsaved: Unsaved,
+    /// The last saves of runs that only this worker has.
+    pub kept_saves: Vec<KeptSave>,
     /// The outputs that only this worker has. `None` if no coordinator reports them now.
     pub unstored_outputs: Option<usize>,
     pub trusted: bool,
@@ -64,6 +66,8 @@ pub struct DiskUsage {
     pub cache_bytes: u64,
     /// The directories and checkpoints of running jobs.
     pub jobs_bytes: u64,
+    #[serde(default)]
+    pub last_saves_bytes: u64,
     pub outputs_bytes: u64,
     pub images_bytes: u64,
     /// Logs, modules and undelivered results.
@@ -75,7 +79,12 @@ pub struct DiskUsage {
 
 impl DiskUsage {
     pub fn total(&self) -> u64 {
-        self.cache_bytes + self.jobs_bytes + self.outputs_bytes + self.images_bytes + self.other_bytes
+        self.cache_bytes + self.jobs_bytes + self.kept_bytes()
+    }
+
+    /// What neither running jobs nor the cache have.
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        self.last_saves_bytes + self.outputs_bytes + self.images_bytes + self.other_bytes
     }
 
     pub(crate) fn excess(&self) -> u64 {
@@ -123,6 +132,19 @@ pub struct SshConnection {
 pub struct Unsaved {
     pub attempts: u64,
     pub last_cause: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct KeptSave {
+    pub job: JobId,
+    pub attempt: u32,
+    /// The label that its client has chosen.
+    pub name: Option<String>,
+    pub client: Option<String>,
+    pub bytes: u64,
+    pub directory: std::path::PathBuf,
+    /// Why the cluster has not stored it. Empty while it is on its way.
+    pub cause: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -16,6 +16,8 @@ pub struct Occupancy {
     unreserved: BTreeMap<WorkerId, Resources>,
     /// Only for a job with a claim that is offered to workers now.
     pub turn: Option<QueuePosition>,
+    /// A cluster without limits preempts nothing.
+    pub has_limits: bool,
 }
 
 impl Occupancy {
@@ -25,6 +27,7 @@ impl Occupancy {
         Self {
             unreserved: in_use.map(|(worker, rest)| (worker.id, rest)).collect(),
             turn: (is_offered && job.spec.claim().is_some()).then(|| turns::of(state, job, now)),
+            has_limits: state.share_rules().has_limits(),
         }
     }
 

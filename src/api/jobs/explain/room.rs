@@ -52,7 +52,10 @@ pub fn sentence(occupancy: &Occupancy, job: &Job, workers: &[RankedWorker], hear
         let present = workers.iter().filter(|(_, state)| *state != WorkerState::Offline);
         all_in_use(count_gpus(usable.iter().copied()), count_gpus(present))
     };
-    Some(format!("{cause}, and {}", describe(turn)))
+    // A smaller job needs fewer preemptible jobs to give way.
+    let may_be_overtaken = gpus > 1 && turn.ahead == 0 && turn.exact && occupancy.has_limits;
+    let caveat = if may_be_overtaken { ", unless a smaller job makes room for itself by a preemption" } else { "" };
+    Some(format!("{cause}, and {}{caveat}", describe(turn)))
 }
 
 fn count_gpus<'a>(workers: impl Iterator<Item = &'a RankedWorker>) -> u64 {

@@ -61,6 +61,9 @@ pub(super) struct WorkerOffer<'a> {
     /// The most bytes of one job's stored files.
     cache_bytes: Option<u64>,
     checkpoint_bytes: Option<u64>,
+    /// The room for the files of jobs when none runs, in its four leading bits. A checkpoint to start from needs twice its
+    /// size.
+    disk_bytes: Option<u64>,
     /// The longest timeout that they would ever take for a job with checkpoints.
     max_run_secs: Option<u32>,
     /// The longest one that their hours allow now, in whole minutes. Null if the hours set no limit, and 0 outside them.
@@ -99,6 +102,7 @@ impl<'a> WorkerOffer<'a> {
             hourly_prices: OfferedPrices { per_gpu, per_cpu, per_memory_gb },
             busy_percent: terms.map(|terms| terms.busy_percent),
             cache_bytes: terms.map(|terms| terms.cache_bytes),
+            disk_bytes: terms.and_then(|terms| terms.disk_bytes),
             secs_left,
             ..Self::default()
         }

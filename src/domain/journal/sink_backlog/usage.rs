@@ -29,7 +29,7 @@ impl State {
     fn ended(&self) -> [Backlog; 2] {
         let (limits, index) = (&self.limits, &self.index);
         [
-            Backlog::new(Limit::Jobs, index.finished.len(), limits.finished.saturating_mul(2)),
+            Backlog::new(Limit::Jobs, index.unpinned_count(), limits.finished.saturating_mul(2)),
             Backlog::new(Limit::Bytes, index.finished_bytes, limits.finished_bytes.saturating_mul(2)),
         ]
     }

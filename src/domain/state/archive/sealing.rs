@@ -34,8 +34,14 @@ impl State {
     /// Whether [`super::Retain::Expire`] would remove a job: one that ended before this time, and that every sink has.
     pub fn expires(&self, before: Timestamp) -> bool {
         let undelivered = self.journal.undelivered_since();
-        let oldest = self.index.finished.first().map(|(&(at, _), ())| at);
+        let oldest = self.unpinned_jobs().next().map(|(at, _)| at);
         oldest.is_some_and(|at| at < before && undelivered.is_none_or(|since| at < since))
+    }
+
+    /// The finished jobs that may leave memory, with their ends, oldest first.
+    pub(crate) fn unpinned_jobs(&self) -> impl Iterator<Item = (Timestamp, JobId)> {
+        let is_pinned = |id: JobId| self.index.pinned.len() > 0 && self.job(id).is_some_and(|job| job.is_pinned());
+        self.index.finished.keys().copied().filter(move |(_, id)| !is_pinned(*id))
     }
 
     /// Segments sealed since the last call.
@@ -82,10 +88,10 @@ impl State {
     fn batch_before(&self, since: Option<Timestamp>) -> Option<Vec<JobId>> {
         let (hot, batch) = self.memory_limits();
         let too_large = self.index.finished_bytes > self.limits.finished_bytes;
-        let full = self.index.finished.len() >= self.limits.finished.saturating_mul(2);
+        let full = self.index.unpinned_count() >= self.limits.finished.saturating_mul(2);
         // Jobs with unfinished settlement are not archived, so they count toward the jobs that stay.
         let stay = hot.max(self.settling_most());
-        if self.index.finished.len() < stay.saturating_add(batch) && !too_large && !full {
+        if self.index.unpinned_count() < stay.saturating_add(batch) && !too_large && !full {
             return None;
         }
         let settling = self.settling();
@@ -117,7 +123,7 @@ impl State {
         stays: impl Fn(JobId) -> bool,
     ) -> Option<Vec<JobId>> {
         let (mut ids, mut bytes) = (Vec::with_capacity(batch), 0usize);
-        for &(ended, id) in self.index.finished.keys() {
+        for (ended, id) in self.unpinned_jobs() {
             // The sink still needs the output of this job.
             if undelivered.is_some_and(|since| ended >= since) {
                 return None;

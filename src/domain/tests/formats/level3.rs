@@ -30,6 +30,8 @@ pub(super) fn file_kind(act: &FileCommand) -> &'static str {
         FileCommand::ForgetOutput(_) => "file forget_output",
         FileCommand::Save { .. } => "file save",
         FileCommand::Checkpoint(_) => "file checkpoint",
+        FileCommand::LastSave(_) => "file last_save",
+        FileCommand::ReleaseRun { .. } => "file release_run",
     }
 }
 

@@ -47,6 +47,10 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
         entry.commands.extend(limit(at).into_iter().map(Command::Access));
         entry.commands.iter_mut().for_each(|command| add_premises(command, state, at));
     }
+    if state.follows(Rule::RunsKeepFiles) {
+        entry.commands.iter_mut().for_each(super::last_saves::add_confirmation);
+        entry.commands.extend(super::last_saves::commands(state, &mut generator.dice));
+    }
     if state.follows(Rule::AnyVariable) && generator.dice.one_in(150) {
         entry.commands.extend(super::variables::award_with_variable(&mut generator.dice));
     }

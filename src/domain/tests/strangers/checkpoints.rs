@@ -1,6 +1,7 @@
 //! Jobs with checkpoints. Every bid here is 10, for a timeout of 10 s.
 
 mod history;
+mod last_saves;
 mod runs;
 
 use proptest::prelude::*;

@@ -138,6 +138,11 @@ impl Engine {
         self.probed.lock().as_ref().err().cloned()
     }
 
+    pub fn are_old_containers_removed(&self) -> bool {
+        // The guard is set after they were listed.
+        self.guard.get().is_some() && self.leftovers.lock().is_empty()
+    }
+
     /// Why an engine that is ready gives containers no GPUs.
     pub fn why_no_gpus(&self) -> Option<String> {
         self.probed.lock().as_ref().ok()?.gpus.as_ref().err().cloned()

@@ -1,133 +1,230 @@
-//! The last save of a run, if the cluster has not taken it at once. It outlasts the worker's process.
+//! Delivers the [last save](crate::executor::LastSave) of a run's attempt, and keeps it until a better copy is safe.
 //!
-//! Its archive is among the worker's outputs, and its request is a file in the directory of checkpoints.
+//! Invariants
 //!
-//! Invariant: the attempt's report is held in the outbox while that file exists, since it ends the right to save.
+//! * Only the cluster's answer or the owner deletes it: no limit and no time does.
+//! * The attempt's report is held until the cluster has the save, or knows that this worker keeps it.
+//! * A stop of the worker waits for the first copy, and never for a save that the cluster has refused.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use ciro_base::tasks::Tasks;
-use ciro_base::wire::proto::mesh::v1::SaveCheckpoint;
-use ciro_base::{files, wire};
-use ciro_blobs::blob_store::{self, BlobStore, Pin};
+use ciro_base::wire;
+use ciro_base::wire::proto::mesh::v1::{self as proto, SaveCheckpoint};
+use ciro_blobs::blob_store::{self, BlobStore};
 use ciro_blobs::checkpoint::Packed;
 use ciro_domain::files::FileRef;
+use ciro_domain::jobs::project_run::RESULT_MAX;
 
-use super::{Archive, Checkpoints, FAILURES_MAX, NOTICE_FAILURES_MAX, Offer, Store, within_limit};
+use super::{Answer, Checkpoints, FAILURES_MAX, NOTICE_FAILURES_MAX, Offer, within_limit};
 use crate::attempts::running_attempts::Key;
-use crate::executor::Attempt;
+use crate::executor::{Ended, LastSave};
+use crate::owner::status::KeptSave;
 
-const EXTENSION: &str = "last";
+/// The pause between two offers of a kept save. It grows by as much for each [`KEPT_PER_PAUSE`] of them.
+const OFFER_PAUSE: Duration = Duration::from_secs(5);
+const KEPT_PER_PAUSE: usize = 50;
 const READ_BYTES: u64 = 1 << 20;
 
-pub(crate) struct LastSave {
-    pub key: Key,
-    /// A save, or the notice that it has failed.
-    request: SaveCheckpoint,
-    /// `None` after a restart. A stop waits for a save that has a clone of [`Checkpoints::attempts`].
-    attempt: Option<(Attempt, Arc<()>)>,
+/// One client's kept saves may have this part of the worker's disk.
+const DISK_SHARE: u64 = 4;
+
+/// The saves that the cluster has not taken.
+#[derive(Default)]
+pub(crate) struct Kept(BTreeMap<Key, KeptSave>);
+
+impl Kept {
+    pub fn all(&self) -> Vec<KeptSave> {
+        self.0.values().cloned().collect()
+    }
+
+    /// Whether this client's runs are refused. `client` is empty for callers without a token.
+    pub fn exceeds_share(&self, client: &str, disk_bytes: u64) -> bool {
+        let refused = self.0.values().filter(|save| !save.cause.is_empty());
+        let own = refused.filter(|save| save.client.as_deref().unwrap_or_default() == client);
+        own.map(|save| save.bytes).sum::<u64>() > disk_bytes / DISK_SHARE
+    }
 }
 
-impl Store {
-    /// Those that an earlier process has left. Blocks.
-    pub fn last_saves(&self) -> Vec<LastSave> {
-        let paths = self.directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-        let read = |path: PathBuf| {
-            let request: SaveCheckpoint = wire::decode(std::fs::read(path).ok()?.into())?;
-            Some(LastSave { key: wire::parse_attempt(request.attempt.as_ref())?, request, attempt: None })
-        };
-        paths.filter(|path| path.extension().is_some_and(|it| it == EXTENSION)).filter_map(read).collect()
+/// A last save on its way.
+pub(crate) struct Delivery {
+    save: LastSave,
+    archive: Option<Arc<Packed>>,
+    /// While it exists, coordinators can read the archive.
+    offer: Option<Arc<Offer>>,
+    /// See [`super::Store::is_preparing`].
+    preparing: Option<Arc<()>>,
+}
+
+/// The outcome of the first offers.
+pub(crate) enum Delivered {
+    /// The worker has deleted its files.
+    Needless,
+    /// With the cause.
+    Kept(String),
+    /// The worker stops. Its next process continues.
+    Interrupted,
+}
+
+impl Delivery {
+    pub fn key(&self) -> Key {
+        self.save.key
     }
 
-    fn request_path(&self, (job, attempt): Key) -> PathBuf {
-        self.directory.join(format!("{job}-{attempt}.{EXTENSION}"))
+    pub fn is_of_container(&self) -> bool {
+        self.save.record.is_of_container
     }
 
-    /// `None` if `outputs` lacks the archive.
-    fn offer_kept(&self, save: &SaveCheckpoint, outputs: &BlobStore) -> Option<(Arc<Offer>, Pin)> {
-        let file = wire::file_from_proto(save.file.as_ref()?)?;
-        let pin = outputs.pin(&file.sha256)?;
-        let parts: Vec<FileRef> = save.parts.iter().filter_map(wire::file_from_proto).collect();
-        let places = parts.iter().scan(0, |end, part| {
-            *end += part.size;
-            Some((part.sha256, *end - part.size..*end))
-        });
-        let places = places.collect();
-        Some((self.publish(Offer { archive: Archive::Kept(outputs.clone()), file, parts, places }), pin))
+    /// The attempt's report must be on the disk, since a success is known only from that. If the record cannot be
+    /// written, the next process takes the files for half written.
+    pub async fn note_end(&self) {
+        let save = self.save.clone();
+        if let Ok(Err(error)) = Tasks::new().spawn_blocking(move || save.write_record()).await {
+            tracing::warn!(job = %self.save.key.0, attempt = self.save.key.1, %error, "cannot note the end of a run");
+        }
+    }
+
+    /// With a `trouble`, the cluster only notes that this worker keeps the save.
+    fn request(&self, trouble: Option<&str>) -> SaveCheckpoint {
+        let ((job, attempt), end) = (self.save.key, self.save.record.end);
+        let is_removed = self.offer.is_none();
+        let is_for_checkpoint = end.is_whole && !is_removed && trouble.is_none();
+        let failure = "the worker keeps its last save until all nodes are upgraded, and the feature level is raised";
+        let trouble = within_limit(trouble.unwrap_or_default().to_owned());
+        let file = self.offer.as_ref().map_or(FileRef { sha256: Default::default(), size: 0 }, |offer| offer.file);
+        SaveCheckpoint {
+            attempt: Some(wire::attempt_ref(job, attempt)),
+            number: end.number,
+            file: Some(wire::file_to_proto(file)),
+            parts: self.offer.iter().flat_map(|offer| &offer.parts).copied().map(wire::file_to_proto).collect(),
+            used_ms: end.used_ms,
+            is_final: end.is_final,
+            failure: if is_for_checkpoint { String::new() } else { failure.to_owned() },
+            last: Some(proto::LastSave { is_whole: end.is_whole, is_removed, trouble }),
+            ..SaveCheckpoint::default()
+        }
     }
 }
 
 impl Checkpoints {
-    /// Writes the request to the disk. If that fails, only this process can deliver it.
-    pub(super) async fn postpone(&self, work: &Attempt, request: SaveCheckpoint) -> LastSave {
-        let (path, bytes) = (self.store.request_path(work.key), wire::encode(&request));
-        if let Ok(Err(error)) = Tasks::new().spawn_blocking(move || files::replace(&path, &bytes)).await {
-            tracing::warn!(job = %work.key.0, attempt = work.key.1, %error, "cannot note the last save on the disk");
-        }
-        LastSave { key: work.key, request, attempt: Some((work.clone(), Arc::clone(&self.attempts))) }
+    pub fn delivery(&self, Ended { save, archive }: Ended) -> Delivery {
+        Delivery { save, archive, offer: None, preparing: Some(Arc::clone(&self.store.preparing.0)) }
     }
 
-    /// Returns true when the cluster has the files, or knows why it has not. Returns false if the worker stops before.
-    pub async fn deliver(&self, last: LastSave, outputs: &BlobStore) -> bool {
-        let LastSave { key: key @ (job, attempt), request, .. } = &last;
-        let kept = self.store.offer_kept(request, outputs);
-        let failure = loop {
-            let why = match &kept {
-                _ if request.is_last => request.failure.clone(),
-                None => "the worker has not kept it for so long".to_owned(),
-                Some(_) => match self.ask(request, FAILURES_MAX, None, || false).await {
-                    Ok(_) => break None,
-                    Err(why) => why,
-                },
-            };
-            let notice = SaveCheckpoint {
-                attempt: request.attempt.clone(),
-                number: request.number,
-                failure: within_limit(why),
-                is_last: true,
-                kept: kept.as_ref().map(|(offer, _)| wire::file_to_proto(offer.file)).or(request.kept.clone()),
-                ..SaveCheckpoint::default()
-            };
-            // A cluster that cannot record the notice either has an outage.
-            if self.ask(&notice, NOTICE_FAILURES_MAX, None, || false).await.is_ok() {
-                break Some(notice.failure);
-            } else if self.is_stopping.load(Ordering::Relaxed) {
-                tracing::warn!(%job, attempt, "the last save will be sent after the next start");
-                return false;
+    /// Offers the save until the cluster has it, or knows that this worker keeps it.
+    pub async fn deliver(&self, delivery: &mut Delivery, outputs: &BlobStore) -> Delivered {
+        loop {
+            match self.offer_once(delivery, outputs).await {
+                Delivered::Interrupted if !self.is_stopping.load(Ordering::Relaxed) => {}
+                delivered => return delivered,
+            }
+        }
+    }
+
+    /// Offers a save again and again that the cluster has refused for this reason. It may be dropped at any time.
+    pub async fn keep(&self, mut delivery: Delivery, mut why: String, outputs: &BlobStore) {
+        let (job, attempt) = delivery.key();
+        tracing::warn!(%job, attempt, why, "the cluster has not stored a last save, so this worker keeps it");
+        loop {
+            let kept = self.note_kept(&delivery, &why);
+            tokio::time::sleep(OFFER_PAUSE * u32::try_from(1 + kept / KEPT_PER_PAUSE).unwrap_or(u32::MAX)).await;
+            match self.offer_once(&mut delivery, outputs).await {
+                Delivered::Needless => break,
+                Delivered::Kept(cause) => why = cause,
+                Delivered::Interrupted => {}
+            }
+        }
+    }
+
+    /// Returns the number of kept saves.
+    fn note_kept(&self, Delivery { save, archive, .. }: &Delivery, why: &str) -> usize {
+        let bytes = archive.as_ref().map_or(0, |archive| archive.size());
+        let mut kept = self.kept.lock();
+        kept.0.insert(save.key, KeptSave { cause: why.to_owned(), ..KeptSave::of(save, bytes) });
+        kept.0.len()
+    }
+
+    async fn offer_once(&self, delivery: &mut Delivery, outputs: &BlobStore) -> Delivered {
+        let prepared = self.prepare_offer(delivery).await;
+        delivery.preparing = None;
+        if let Err(why) = prepared {
+            return Delivered::Kept(format!("the worker cannot read it: {why}"));
+        }
+        // The owner sees it also while no coordinator answers.
+        if delivery.offer.is_some() && !self.kept.lock().0.contains_key(&delivery.key()) {
+            self.note_kept(delivery, "");
+        }
+        let mut request = delivery.request(None);
+        let mut answer = self.ask(&request, FAILURES_MAX, || false).await;
+        if let Answer::Failed(why) = &answer {
+            request = delivery.request(Some(why));
+            answer = self.ask(&request, NOTICE_FAILURES_MAX, || false).await;
+            // The files may have changed, if a process has outlived its worker.
+            delivery.archive = None;
+        }
+        match answer {
+            Answer::Needless => {}
+            Answer::Accepted if request.failure.is_empty() => self.keep_result(delivery, outputs).await,
+            Answer::Accepted if delivery.offer.is_none() => {}
+            Answer::Accepted => return Delivered::Kept(request.failure),
+            Answer::Kept(why) | Answer::Refused(why) => return Delivered::Kept(why),
+            Answer::Failed(_) | Answer::GaveWay => return Delivered::Interrupted,
+        }
+        self.remove(delivery).await;
+        Delivered::Needless
+    }
+
+    /// Leaves no offer if the owner has removed the files.
+    async fn prepare_offer(&self, delivery: &mut Delivery) -> Result<(), String> {
+        if !delivery.save.has_files() {
+            (delivery.archive, delivery.offer) = (None, None);
+            return Ok(());
+        } else if delivery.archive.is_some() && delivery.offer.is_some() {
+            return Ok(());
+        }
+        let save = delivery.save.clone();
+        let archive = match delivery.archive.clone() {
+            Some(archive) => archive,
+            None => {
+                let packed = Tasks::new().spawn_blocking(move || save.pack()).await;
+                Arc::new(packed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?)
             }
         };
-        // If the file stays, the next start repeats the request, which is harmless.
-        let _ = tokio::fs::remove_file(self.store.request_path(*key)).await;
-        match (failure, &last.attempt) {
-            (None, _) => {
-                tracing::info!(%job, attempt, number = request.number, "checkpoint stored");
-                drop(kept.map(|(_, pin)| pin.last_use()));
-            }
-            (Some(_), _) if request.is_last => {}
-            (Some(why), Some((work, _))) => {
-                super::tell_failure(work, request.number, &why);
-                self.count_unsaved(work, &why);
-            }
-            (Some(why), None) => tracing::warn!(%job, attempt, why, "checkpoint not stored"),
+        delivery.archive = Some(Arc::clone(&archive));
+        delivery.offer = Some(self.store.offer(archive, delivery.save.record.file_max_bytes).await?);
+        Ok(())
+    }
+
+    /// A leader of 0.7.0 fetches a result although it has the same bytes as a checkpoint.
+    async fn keep_result(&self, delivery: &Delivery, outputs: &BlobStore) {
+        let is_result = |archive: &&Arc<Packed>| delivery.save.record.end.is_final && archive.size() <= RESULT_MAX;
+        if let Some(archive) = delivery.archive.as_ref().filter(is_result)
+            && let Err(error) = copy(archive, outputs).await
+        {
+            tracing::warn!(job = %delivery.key().0, %error, "cannot keep the result of a run");
         }
-        true
+    }
+
+    async fn remove(&self, delivery: &mut Delivery) {
+        let (save, (job, attempt)) = (delivery.save.clone(), delivery.key());
+        delivery.offer = None;
+        // If this fails, the process ends, and the next one asks again.
+        let _ = Tasks::new().spawn_blocking(move || save.remove()).await;
+        self.kept.lock().0.remove(&delivery.key());
+        tracing::info!(%job, attempt, "the cluster has the last save, or no longer needs it");
     }
 }
 
-/// Writes an archive among the worker's outputs.
-pub(super) async fn keep(archive: &Arc<Packed>, outputs: &BlobStore) -> Result<FileRef, blob_store::Error> {
-    // A write that must fail would first evict the outputs of other jobs.
-    if blob_store::footprint(archive.size()) > outputs.limit() {
-        return Err(blob_store::Error::Full(outputs.limit()));
-    }
+async fn copy(archive: &Arc<Packed>, outputs: &BlobStore) -> Result<(), blob_store::Error> {
     let mut draft = outputs.draft().await?;
     for (offset, length) in blob_store::parts(0..archive.size(), READ_BYTES) {
         let archive = Arc::clone(archive);
         let read = Tasks::new().spawn_blocking(move || archive.read(offset..offset + u64::from(length))).await;
         draft.write(&read.map_err(io::Error::other)??).await?;
     }
-    draft.keep().await.map(|(sha256, size)| FileRef { sha256, size })
+    draft.keep().await.map(drop)
 }

@@ -6,7 +6,7 @@ use crate::files::{Kind, Place};
 use crate::jobs::checkpoints::{Content, PARTS, SaveCommand};
 use crate::jobs::project_run::{self, Labels, Unsaved};
 
-fn run() -> JobExtension {
+pub(super) fn run() -> JobExtension {
     JobExtension::Run(Labels { project: "nets".to_owned(), command: "python train.py".to_owned() }.into())
 }
 
@@ -14,7 +14,7 @@ fn command(command: SaveCommand) -> Command {
     FileCommand::Checkpoint(command.into()).into()
 }
 
-fn copies() -> Copies {
+pub(super) fn copies() -> Copies {
     Copies::Bucket(Object { cluster_id: 1, uuid: [0; 16] })
 }
 
