@@ -122,11 +122,11 @@ def test_a_cancelled_sweep_and_a_crash_return_what_they_have_written(user):
         until(lambda: "\non\n" in run.shown())
         run.send_signal(signal.SIGINT)
         assert run.wait() == 130
-    assert user.fetched() == {"log": "step\n"} and "incomplete or older" in run.shown()
+    assert user.fetched() == {"log": "step\n"} and "may be incomplete" in run.shown()
 
     user.write({"data/a": ""})
     said = user.run("sh", "-c", "echo best >model; mv data/a moved; kill -SEGV $$", code=139).stderr
-    assert user.fetched() == {"model": "best\n"} and "is incomplete" in said and "copies the bytes: moved" in said
+    assert user.fetched() == {"model": "best\n"} and "may be incomplete" in said and "copies the bytes: moved" in said
 
 
 @pytest.mark.long
@@ -254,4 +254,4 @@ def test_a_run_continues_from_its_fetched_directory_when_the_cluster_has_lost_it
 @pytest.mark.long
 def test_a_background_process_neither_holds_up_the_run_nor_goes_unnoticed(user):
     said = user.run("sh", "-c", "sleep 9999 >/dev/null 2>&1 & echo done >result").stderr
-    assert "background processes were ended" in said and user.fetched() == {"result": "done\n"}
+    assert "were idle after the command, and were ended: sleep" in said and user.fetched() == {"result": "done\n"}

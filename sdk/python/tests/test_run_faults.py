@@ -39,7 +39,7 @@ def test_a_run_that_has_saved_ends_with_its_worker_and_from_continues_it(user):
     assert job["attempt"] == 1 and len(job["shares"]) == 1 and epoch >= 3
     for text in [
         "has lost its worker",
-        "what it wrote after that is lost",
+        "may be incomplete",
         f"--from {user.name}",
         f"cost {job['owed']}",
     ]:
@@ -85,7 +85,7 @@ def test_the_death_of_the_leader_loses_and_repeats_no_line(user):
 @pytest.mark.parametrize("code", [0, 1])
 def test_files_that_the_store_cannot_take_come_from_the_worker(user, code):
     said = user.run("sh", "-c", f"head -c 40000000 /dev/urandom >model; exit {code}", code=code).stderr
-    assert len(user.fetched()["model"]) == 40_000_000 and "a checkpoint was not stored" in said
+    assert len(user.fetched()["model"]) == 40_000_000 and "so this worker keeps it" in said
 
 
 def test_a_fetch_says_that_it_waits_for_a_worker_that_is_off(user):

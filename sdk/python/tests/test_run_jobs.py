@@ -59,7 +59,6 @@ def test_a_result_omits_what_the_client_has_and_no_leftover_process_delays_it(sc
     assert files_in(job.result().extract("result")) == ["model"] and not list(job.logs())
     (listed,) = json.loads(get(devnet, f"/jobs?run=true&name={name}"))["jobs"]
     assert (listed["id"], listed["run"], listed["resumable"]) == (job.id, RUN, False)
-    assert "files_expire_at" not in listed
 
 
 def test_only_the_first_process_gets_sigterm_and_the_log_ends_after_the_last_save(script, devnet):

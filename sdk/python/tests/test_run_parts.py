@@ -8,7 +8,6 @@ import subprocess
 import sys
 import tarfile
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from run_user import read, write
@@ -16,9 +15,11 @@ from run_user import read, write
 from ciro import CiroError
 from ciro._amounts import Currency
 from ciro._functions.job_options import COMMAND
-from ciro._runs import command_line, digests, fetch, parcel, placement, selection
+from ciro._runs import command_line, digests, parcel, placement, selection
+from ciro._runs.directory import drafts_in, place, record_in
 from ciro._runs.money import Funds
 from ciro._runs.screen import Filter, plain
+from ciro._runs.unpacking import Draft
 
 SEED = int(os.environ.get("CIRO_TEST_SEED") or random.randrange(2**32))
 
@@ -238,7 +239,6 @@ KINDS = [tarfile.REGTYPE] * 4 + [tarfile.DIRTYPE, tarfile.SYMTYPE, tarfile.LNKTY
 
 def test_no_drawn_archive_writes_outside_its_directory_or_anything_but_plain_files(draw, tmp_path):
     write(tmp_path, {"outside/a": "mine"})
-    run = SimpleNamespace(id="job", has_ended=True)
     for number in range(100):
         archive, directory = io.BytesIO(), tmp_path / f"run-{number}"
         with tarfile.open(fileobj=archive, mode="w") as tar:
@@ -249,8 +249,11 @@ def test_no_drawn_archive_writes_outside_its_directory_or_anything_but_plain_fil
                 entry.size = 5 * entry.isfile()
                 tar.addfile(entry, io.BytesIO(b"other"))
         archive.seek(0)
-        fetched = fetch._unpack(archive, None, directory, run)
-        assert set(read(directory)) == {*fetched.sizes, ".ciro-fetched"} and fetch._record_in(directory)["job"] == "job"
+        with drafts_in(directory, "job") as drafts:
+            draft = Draft(drafts / "newest")
+            draft.unpack(archive)
+            place(directory, {name: draft.root / name for name in draft.sizes}, {"version": [1, 1]})
+        assert set(read(directory)) == {*draft.sizes, ".ciro-fetched"} and record_in(directory)["job"] == "job"
         for path in directory.rglob("*"):
             assert not path.is_symlink() and not path.stat().st_mode & 0o6002 and path.name.lower() != ".git"
     assert [name for name in read(tmp_path) if not name.startswith("run-")] == ["outside/a"]

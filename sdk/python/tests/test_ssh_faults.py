@@ -59,6 +59,22 @@ def test_forwarded_ports_come_back_after_a_restart_of_the_node_until_the_job_end
             assert ssh.wait(timeout=120) == 0 and "has ended: it is cancelled" in ssh.shown()
 
 
+def test_ports_beside_a_shell_outlast_a_restart_of_the_node(tmp_path):
+    with running(tmp_path / "network", 1, "--workers", 1) as devnet:
+        user = User(devnet, tmp_path)
+        user.write({"hello.txt": "hello"})
+        port, local = free_port(), free_port()
+        user.run("--detach", *SERVER, str(port))
+        with Terminal(user, "ssh", user.name, "--port", f"{port}:{local}") as terminal:
+            assert until(lambda: page_at(local)) == b"hello"
+            devnet("kill", 1)
+            until(lambda: "the shell has lost its connection" in terminal.shown)
+            devnet("start", 1)
+            assert until(lambda: page_at(local)) == b"hello"
+            terminal.type("\x03")
+            assert terminal.wait() == 130
+
+
 def test_forwarding_ends_if_it_is_refused_at_first_or_loses_its_token(tmp_path):
     with running(tmp_path / "network", 1, "--workers", 1, "--secure") as devnet:
         user = User(devnet, tmp_path)

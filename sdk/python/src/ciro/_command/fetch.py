@@ -5,7 +5,8 @@ from pathlib import Path
 
 from .._amounts import currency_of
 from .._errors import CiroError
-from .._runs import ending, fetch
+from .._runs import ending
+from .._runs.directory import check_directory, usual_directory
 from .._runs.follow import with_last_save
 from .._runs.on_worker._ciro_run.plan import FAILED
 from .._runs.run import Run
@@ -32,7 +33,7 @@ async def main(arguments: argparse.Namespace) -> int:
 
 
 async def _fetch(transport: Transport, run: Run, into: Path | None) -> bool:
-    fetch.check_directory(into or fetch.usual_directory(run), run.id)
+    check_directory(into or usual_directory(run), run.id)
     run = await with_last_save(transport, run)
     if run.has_ended:
         ending.tell_end(run, await currency_of(transport))

@@ -25,6 +25,7 @@ _COMMANDS = {
     "logs": "show the output of a run",
     "fetch": "fetch the files of runs",
     "cancel": "stop runs, which save their files",
+    "rm": "give up the files of runs that you will not fetch",
     "ui": "open the web UI, logged in",
     "ssh-config": "let ssh, scp, rsync and editors reach your jobs as NAME.ciro",
     "connect": "join standard input and output to a job's SSH server",

@@ -8,11 +8,13 @@ import time
 from typing import TextIO
 
 from .._amounts import Currency, currency_of
-from .._errors import CiroError
-from .._runs import ending, fetch, shares
+from .._errors import ApiError, CiroError
+from .._runs import ending, shares
+from .._runs.directory import was_fetched
 from .._runs.follow import wait_text
+from .._runs.on_worker._ciro_run.names import some
 from .._runs.run import Run, own_runs, time_of
-from .._runs.screen import duration_text, plain, say
+from .._runs.screen import duration_text, plain, say, size_text
 from .._transport import Transport
 from .common import connected
 
@@ -43,7 +45,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     async with connected() as transport:
         runs, currency = await _runs(transport, arguments.all), await currency_of(transport)
-        cluster, waits = await asyncio.gather(shares.shares_of(transport), _waits(transport, runs))
+        cluster, waits, unfetched = await asyncio.gather(
+            shares.shares_of(transport), _waits(transport, runs), _on_unfetched(transport)
+        )
         await _tell_balance(transport, currency)
     _print_cluster(cluster)
     if not runs:
@@ -51,17 +55,38 @@ async def main(arguments: argparse.Namespace) -> int:
         return 0
     _print_table([_HEADINGS, *(_row(run, currency) for run in runs)], sys.stdout)
     sys.stdout.flush()
-    for wait in waits:
-        say(wait)
-    for run in runs:
-        if (
-            (expiry := run.job.get("files_expire_at"))
-            and not run.job.get("files_fetched")
-            and not fetch.was_fetched(run)
-        ):
-            when = time.strftime("%Y-%m-%d %H:%M", time.localtime(time_of(expiry)))
-            say(f"the files of {run.name} expire on {when}: `ciro fetch {run.name}` gets them")
+    for sentence in [*waits, *filter(None, map(_on_files, runs)), *unfetched]:
+        say(sentence)
     return 0
+
+
+def _on_files(run: Run) -> str:
+    """Empty if they are in no danger."""
+    if run.state == "running" and (failure := run.job.get("save_failure")):
+        return f"{run.name} has skipped a save, and its files are saved at its end: {failure['detail']}"
+    if (expiry := run.job.get("files_expire_at")) and not run.job.get("files_fetched") and not was_fetched(run):
+        when = time.strftime("%Y-%m-%d %H:%M", time.localtime(time_of(expiry)))
+        return f"the files of {run.name} expire on {when}: `ciro fetch {run.name}` gets them"
+    return ""
+
+
+async def _on_unfetched(transport: Transport) -> list[str]:
+    """Also about runs that are too old for the table."""
+    try:
+        caller, listed = await asyncio.gather(transport.call("GET", "/access/me"), transport.call("GET", "/files/runs"))
+    except ApiError:
+        # A node of 0.7.0.
+        return []
+    own = [run for run in listed["runs"] if run["client"] == caller["client"]]
+    told = [
+        f"only {', '.join(run['kept_on'])} has the last save of {run['name']} ({size_text(run['kept_bytes'])}): "
+        f"`ciro fetch {run['name']}` gets it while that worker is on"
+        for run in own
+        if run["kept_on"]
+    ]
+    if stored := [f"{run['name']} ({size_text(run['stored_bytes'])})" for run in own if run["stored_bytes"]]:
+        told.append(f"not fetched: {some(stored)}. `ciro fetch NAME...` gets their files, and `ciro rm` gives them up")
+    return told + ([f"your next run is refused: {listed['refusal']}"] if listed["refusal"] else [])
 
 
 async def _tell_balance(transport: Transport, currency: Currency) -> None:

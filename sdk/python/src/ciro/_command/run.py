@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from .._errors import ApiError, CiroError, Unreachable
-from .._runs import ending, fetch, launch
+from .._runs import ending, launch
+from .._runs.directory import check_directory
 from .._runs.follow import Follower
 from .._runs.on_worker._ciro_run.plan import FAILED
 from .._runs.run import Run
@@ -41,16 +42,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     options = run_options.options_of(arguments)
     async with connected() as transport:
-        submission, funds, reminder = await prepare(transport, options, arguments)
+        submission, funds, reminder, awaits_fetch = await prepare(transport, options, arguments)
         interrupts = Interrupts(submission["name"])
         run = await submit(transport, submission)
         if options.is_detached and not interrupts.first.is_set():
             ports = "".join(f" --port {it.of_job}:{it.local}" for it in arguments.port)
             forwards = f" `ciro ssh {run.name}{ports}` forwards its ports." if ports else ""
-            return tell_detached(
-                run,
-                f"`ciro logs -f {run.name}` shows its output, and `ciro fetch {run.name}` gets its files.{forwards}",
-            )
+            until = "They stay until then." if awaits_fetch else "They expire, by default a week after its end."
+            advice = f"`ciro logs -f {run.name}` shows its output, and `ciro fetch {run.name}` gets its files. {until}"
+            return tell_detached(run, advice + forwards)
         run = await _until_end(transport, run, interrupts, arguments.port)
         outcome = ending.tell_end(run, funds.currency)
         is_whole = await ending.bring_files(transport, run, arguments.into)
@@ -61,7 +61,7 @@ async def main(arguments: argparse.Namespace) -> int:
 
 async def prepare(transport: Transport, options: launch.Options, arguments: argparse.Namespace) -> launch.Prepared:
     """Checks what this machine must do later, and then uploads."""
-    fetch.check_directory(arguments.into or Path.home() / "ciro-runs" / uuid.uuid4().hex)
+    check_directory(arguments.into or Path.home() / "ciro-runs" / uuid.uuid4().hex)
     if not options.is_detached and (arguments.port or options.command is None):
         openssh.check(arguments.port)
     return await launch.prepare(transport, options)

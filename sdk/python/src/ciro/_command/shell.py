@@ -30,12 +30,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     options = run_options.options_of(arguments)
     async with connected() as transport:
-        submission, funds, _ = await prepare(transport, options, arguments)
+        submission, funds, *_ = await prepare(transport, options, arguments)
         interrupts = Interrupts(submission["name"])
         run = await submit(transport, submission)
         if options.is_detached and not interrupts.first.is_set():
             return tell_detached(run, f"`ciro ssh {run.name}` enters it. You pay until `ciro cancel {run.name}`.")
-        code, is_broken = await _visit(transport, run, arguments, interrupts)
+        code, is_broken, _ = await _visit(transport, run, arguments, interrupts)
         interrupts.end_at_next()
         run = await read(transport, run.id, wait="terminal", timeout_secs=1)
         if is_broken and not run.has_ended:

@@ -24,8 +24,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.usage = "ciro ssh [NAME] [--port PORT[:LOCAL]] [-- COMMAND...]"
     parser.epilog = (
         "A command of one word is a line of shell. The exit code is the command's, or 255 if the connection fails. "
-        "It waits for a job that has not started. With --port and neither a command nor a terminal, it only forwards, "
-        "and connects again until the job ends."
+        "It waits for a job that has not started. With --port and no command, it forwards the ports again after a "
+        "broken connection, until the job ends."
     )
     parser.add_argument(
         "name", nargs="?", metavar="NAME", help="a run or a job; by default your newest run of this project"
@@ -42,9 +42,8 @@ async def main(arguments: argparse.Namespace) -> int:
         job = await target.until_running(transport, job)
         words = arguments.rest
         line = None if not words else words[0] if len(words) == 1 else shlex.join(words)
-        # Without a terminal, a shell would end at once, and the ports with it.
-        if arguments.port and line is None and not sys.stdin.isatty():
-            code = await _only_forward(transport, job, arguments.port)
+        if arguments.port and line is None:
+            code = await _keep_ports(transport, job, arguments.port)
         else:
             code = sessions.in_foreground(job["id"], arguments.port, _flags(line), line)
         if line is None or code == openssh.BROKEN:
@@ -52,10 +51,24 @@ async def main(arguments: argparse.Namespace) -> int:
     return code
 
 
-async def _only_forward(transport: Transport, job: dict[str, Any], ports: Sequence[openssh.Port]) -> int:
+async def _keep_ports(transport: Transport, job: dict[str, Any], ports: Sequence[openssh.Port]) -> int:
+    """The ports outlast a broken connection, although the shell beside them cannot."""
+    # Without a terminal, a shell would end at once, and the ports with it.
+    if not sys.stdin.isatty():
+        return await _only_forward(transport, job, ports, must_connect=True)
+    end = sessions.shell(job["id"], ports, ["-t"])
+    if not (end.is_broken and end.has_connected):
+        return end.code
+    say("the shell has lost its connection; the ports are forwarded again until Ctrl-C, or the job's end")
+    return await _only_forward(transport, job, ports, must_connect=False)
+
+
+async def _only_forward(
+    transport: Transport, job: dict[str, Any], ports: Sequence[openssh.Port], *, must_connect: bool
+) -> int:
     """Returns the exit code, at the job's end or at a signal."""
     loop = asyncio.get_running_loop()
-    forwarding = loop.create_task(sessions.Forwarder(transport, job, ports).until_end(must_connect=True))
+    forwarding = loop.create_task(sessions.Forwarder(transport, job, ports).until_end(must_connect=must_connect))
     received: list[int] = []
 
     def stop(number: int, _: object) -> None:

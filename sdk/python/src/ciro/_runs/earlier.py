@@ -9,9 +9,9 @@ from .. import _tree
 from .._errors import ApiError, CiroError
 from .._transport import Transport
 from .._uploads import Uploads
-from . import fetch
-from .archives import Archive, archives_of, downloaded, is_gone
+from .archives import Archive, archives_of, downloaded, of_checkpoint, why_missing
 from .digests import cache_directory
+from .directory import entries_in, usual_directory
 from .follow import with_last_save
 from .on_worker._ciro_run.plan import DATA
 from .run import Run
@@ -42,23 +42,38 @@ def _data_bytes(shared: list[dict[str, Any]]) -> int:
     return sum(int(item["size"]) for item in shared if item["name"].startswith(DATA))
 
 
-async def start_from(transport: Transport, run: Run) -> dict[str, Any]:
-    """The field `resume_from`. It takes the run's best archive, and else the directory that it was fetched to."""
+async def archive_of(transport: Transport, run: Run) -> Archive | None:
+    """The newest whole one, if there is any. None if the cluster no longer has it."""
     run = await with_last_save(transport, run)
     archives = await archives_of(transport, run)
-    if not archives and (saved := run.job.get("saved")):
+    if run.job.get("files_removed") or archives.loss:
+        return None
+    if not archives.newest_first and (saved := run.job.get("saved")):
         say(f"{run.name} has saved nothing itself, so this run gets the files that it started from")
-        return {"sha256": saved["sha256"], "size": saved["size"]}
-    if not archives:
+        return of_checkpoint(transport, saved)
+    if not archives.newest_first and not run.has_ended:
+        raise CiroError("no_files", f"{run.name} has not ended, and has not saved yet", "Wait for its first save.")
+    if not archives.newest_first:
         raise CiroError("no_files", f"{run.name} has saved no files", "Run the command without --from.")
     if not run.has_ended:
         say(f"warning: {run.name} is still running, so this run gets the files of its last save")
+    best = archives.newest_first[0]
+    if archives.earlier:
+        say(f"the newest files of {run.name} may be half written, so this run gets those of its last whole save")
+    elif not best.is_whole:
+        say(f"warning: {run.name} has no whole save, and a file that it was writing at its end may be incomplete")
+    return archives.earlier or best
+
+
+async def start_from(transport: Transport, run: Run, archive: Archive | None) -> dict[str, Any]:
+    """The field `resume_from`. It takes the archive, and else the directory that the run was fetched to."""
     try:
-        return await _stored(transport, archives[0])
+        if archive:
+            return await _stored(transport, archive)
     except ApiError as error:
-        if not is_gone(error):
+        if not why_missing(error):
             raise
-    return await _from_directory(transport, run, fetch.usual_directory(run))
+    return await _from_directory(transport, run, usual_directory(run))
 
 
 async def _stored(transport: Transport, archive: Archive) -> dict[str, Any]:
@@ -72,9 +87,9 @@ async def _stored(transport: Transport, archive: Archive) -> dict[str, Any]:
 
 
 async def _from_directory(transport: Transport, run: Run, directory: Path) -> dict[str, Any]:
-    entries = list(fetch.entries_in(directory, run.id))
+    entries = entries_in(directory, run.id)
     if not entries:
-        detail = f"the cluster no longer has the files of {run.name}, and they are not in {directory}"
+        detail = f"the files of {run.name} are gone from the cluster, and they are not in {directory}"
         raise CiroError(
             "no_files", detail, "If you have them elsewhere, copy them into the project, and leave out --from."
         )

@@ -3,6 +3,7 @@
 import re
 import signal
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
@@ -11,6 +12,8 @@ from .._errors import CiroError
 from .._functions.packages import installed
 from .._transport import Transport
 from . import fetch
+from .archives import LAST, PERIODIC
+from .directory import EARLIER, OF_ATTEMPT, usual_directory
 from .fetch import Fetched
 from .on_worker._ciro_run.names import some
 from .on_worker._ciro_run.plan import FAILED, INTERRUPTED, LOG
@@ -23,6 +26,7 @@ _LOST = ("worker_lost", "worker_restarted", "worker_forgot", "lease_expired", "l
 _KILLED = 137
 _TAIL_BYTES = 4096
 _SIGNALS = {134: "SIGABRT", 135: "SIGBUS", _KILLED: "SIGKILL", 139: "SIGSEGV", 128 + signal.SIGILL: "SIGILL"}
+_OLDER = (f"{EARLIER}/", OF_ATTEMPT)
 _CONTINUE = "`ciro run --from {name} OPTIONS COMMAND` continues from its files."
 
 
@@ -84,35 +88,44 @@ def tell_end(run: Run, currency: Currency) -> Outcome:
 async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool:
     """Fetches the files, and says where they are. Returns whether none of those that were saved is missing."""
     try:
-        fetched = await fetch.fetch(transport, run, into or fetch.usual_directory(run))
+        fetched = await fetch.fetch(transport, run, into or usual_directory(run))
     except (CiroError, OSError) as error:
-        again = f"`ciro fetch {run.name}` tries again."
+        again = f"They stay in the cluster, and `ciro fetch {run.name}` tries again."
         detail, hint = (error.detail, error.hint or again) if isinstance(error, CiroError) else (str(error), again)
         raise CiroError("not_fetched", f"the files of {run.name} were not fetched: {detail}", hint) from None
-    failure = run.job.get("save_failure")
+    losses = [*(fetched.losses if fetched else []), *_on_failed_save(run, fetched)]
     if fetched:
         _tell_files(fetched, run)
     elif run.seconds() is not None or not run.has_ended:
         every = duration_text(run.job["save_every_secs"])
-        say("it has saved no files" + ("" if run.has_ended else f" yet; it saves every {every} while it runs"))
-    losses = [*fetched.losses] if fetched else []
-    if fetched and (left_out := fetched.archive.checkpoint.get("left_out")):
-        losses.append(f"these were being written, and are incomplete or older: {left_out.replace('project/', '')}")
-    # A save that has failed earlier is no loss if the command's end was saved.
-    is_end_there = fetched and (
-        fetched.archive.is_kept or (fetched.notes is not None and "last" not in (failure or {}))
-    )
-    if failure and not is_end_there:
-        losses.append(f"its last save has failed: {failure['detail']}")
+        say(
+            f"it has saved no files{_on_worker(run)}"
+            if run.has_ended
+            else f"it has saved no files yet; it saves every {every} while it runs"
+        )
     for note in [*((fetched and fetched.notes) or []), *losses]:
         say(f"warning: {note}")
-    if fetched and fetched.notes is not None and run.exit_code() in _SIGNALS:
-        say("warning: a file that it was writing at that moment is incomplete")
+    if fetched and fetched.lacks_saved_files and run.awaits_fetch():
+        say(f"The run stays unfetched. `ciro rm {run.name}` gives the missing files up.")
     if fetched and (advice := _on_missing_module(fetched.directory / LOG) if run.exit_code() else ""):
         say(advice)
     if fetched and run.has_ended and run.exit_code() is None:
         say(_CONTINUE.format(name=run.name))
     return not losses
+
+
+def _on_failed_save(run: Run, fetched: Fetched | None) -> list[str]:
+    """A save that has failed earlier is no loss if the command's end was saved."""
+    failure = run.job.get("save_failure")
+    if not failure or (fetched and fetched.version.stage == LAST and fetched.version.attempt >= failure["attempt"]):
+        return []
+    is_end_there = fetched and fetched.notes is not None and "last" not in failure
+    return [] if is_end_there else [f"its last save has failed: {failure['detail']}"]
+
+
+def _on_worker(run: Run) -> str:
+    """For a run that has ended without the last save of its worker."""
+    return f". If {run.machine()} has newer ones, it sends them when it is back, and `ciro ps` tells you"
 
 
 def _on_missing_module(log: Path) -> str:
@@ -128,21 +141,33 @@ def _on_missing_module(log: Path) -> str:
 
 
 def _tell_files(fetched: Fetched, run: Run) -> None:
-    own = {name: size for name, size in fetched.sizes.items() if name != LOG}
+    own = {name: size for name, size in fetched.sizes.items() if name != LOG and not name.startswith(_OLDER)}
     if own:
-        tops = {name.partition("/")[0] + "/" * ("/" in name) for name in own}
-        amount = f"{counted(len(own), 'file')} ({size_text(sum(own.values()))}: {some(sorted(tops))})"
+        amount = f"{counted(len(own), 'file')} ({size_text(sum(own.values()))}: {some(sorted(_tops(own)))})"
         say(f"{amount} {'is' if len(own) == 1 else 'are'} in {fetched.directory}")
     else:
-        verb = "saved" if fetched.notes is None else "written"
-        say(f"it has {verb} no file; its output is in {fetched.directory / LOG}")
-    if fetched.notes is None and (saved_at := fetched.archive.checkpoint.get("saved_at")):
-        say(f"warning: {_age_of_save(run, time_of(saved_at))}")
+        has_written_none = fetched.notes is not None and not fetched.losses
+        what = "it has written no file" if has_written_none else "no file has come back"
+        say(f"{what}; its output is in {fetched.directory / LOG}")
+    earlier = [name.removeprefix(f"{EARLIER}/") for name in fetched.sizes if name.startswith(f"{EARLIER}/")]
+    if not fetched.is_whole:
+        say("warning: a file that it was writing at its end may be incomplete")
+    if earlier:
+        say(f"{EARLIER}/ has the versions of its last whole save: {some(sorted(earlier))}")
+    for top in sorted(_tops(name for name in fetched.sizes if name.startswith(OF_ATTEMPT))):
+        say(f"{top} has the files of that attempt, which no later one has continued")
+    if fetched.notes is None and fetched.version.stage == PERIODIC:
+        say(f"warning: {_age_of_save(run, fetched)}")
 
 
-def _age_of_save(run: Run, saved_at: float) -> str:
+def _tops(names: Iterable[str]) -> set[str]:
+    return {name.partition("/")[0] + "/" * ("/" in name) for name in names}
+
+
+def _age_of_save(run: Run, fetched: Fetched) -> str:
+    saved_at = fetched.version.saved_at
     if not run.has_ended:
         return f"it is still running, and these are the files of its save {duration_text(time.time() - saved_at)} ago"
     age = time_of(run.job["finished_at"]) - saved_at
     when = f"{duration_text(age)} before its end" if age >= 1 else "when it was told to stop"
-    return f"these are the files of its save {when}; what it wrote after that is lost"
+    return f"these are the files of its save {when}{'' if run.job.get('last_saves') else _on_worker(run)}"

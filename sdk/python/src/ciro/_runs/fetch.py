@@ -1,213 +1,185 @@
-"""Brings a run's files into a directory of their own.
+"""Brings a run's files into a directory of their own, and confirms that to the cluster.
 
-Invariants, since a stranger's worker chooses every byte of the archive
+Invariants
 
-* Only regular files and directories are written, only below that directory, and never through a link.
-* A file is replaced only if an earlier fetch of the same run has written it, and nobody has changed it.
-* No file is deleted.
+* No file is replaced by an older version.
+* No file is replaced by one that may be half written, unless its earlier version stays beside it.
+* The cluster is told only when every file that it or a worker still has is on this machine's disk.
 """
 
 import contextlib
 import json
-import os
-import re
 import shutil
-import tarfile
-import tempfile
-from collections.abc import Iterator
-from pathlib import Path, PurePosixPath
-from typing import IO, Any, NamedTuple
+from pathlib import Path
+from typing import NamedTuple
 
 from .._errors import ApiError, CiroError
 from .._transport import Transport
-from .archives import Archive, archives_of, downloaded, is_gone
-from .on_worker._ciro_run.names import some
-from .on_worker._ciro_run.plan import END, HOME, LOG, PROJECT, is_private
-from .run import Run
+from .archives import LAST, Archive, Archives, Version, archives_of, downloaded, why_missing
+from .directory import EARLIER, OF_ATTEMPT, changed_files, drafts_in, place, record_in
+from .on_worker._ciro_run.plan import LOG
+from .run import Run, read
+from .screen import say
+from .unpacking import Draft
 
-# What a fetch has written into a directory.
-_RECORD = ".ciro-fetched"
-_HOME, _PARENT = "ciro-home", "ciro-parent"
-# The worker names in it what a result lacks.
-_LEFT_OUT = "ciro-left-out.txt"
-_TEXT_BYTES_MAX = 16 << 10
-_NOT_ON_WINDOWS = re.compile(r'[<>:"\\|?*\x00-\x1f]|[ .]$|^(con|prn|aux|nul|com\d|lpt\d|conin\$|conout\$)(\.|$)', re.I)
+_REMOVED = "they were given up with `ciro rm`, or by an administrator"
 
 
 class Fetched(NamedTuple):
     directory: Path
-    archive: Archive
+    version: Version
+    # False if a file may be half written.
+    is_whole: bool
     # By their paths below the directory.
     sizes: dict[str, int]
     # What the runner has noted at the command's end. None if the files were saved before that.
     notes: list[str] | None
     # Sentences on files that should be there, and are not.
     losses: list[str]
-
-
-def usual_directory(run: Run) -> Path:
-    """Another run may have had the same name."""
-    directory = Path.home() / "ciro-runs" / _as_directory(run.project) / _as_directory(run.name)
-    return directory if _is_free_for(directory, run.id) else directory.with_name(f"{directory.name}-{run.id[-8:]}")
-
-
-def _as_directory(name: str) -> str:
-    return re.sub(r"[^\w.+-]", "_", name).strip(".")[:100] or "_"
-
-
-def check_directory(directory: Path, job_id: str = "") -> None:
-    """For a directory that the user has named."""
-    if not _is_free_for(directory, job_id):
-        raise CiroError("not_empty", f"{directory} is not an empty directory", "Name a new or empty one with --into.")
-    nearest = next(above for above in [directory, *directory.absolute().parents] if above.exists())
-    if not nearest.is_dir() or not os.access(nearest, os.W_OK):
-        raise CiroError("not_writable", f"you cannot write to {nearest}", "Name another directory with --into.")
-
-
-def _is_free_for(directory: Path, job_id: str) -> bool:
-    if not os.path.lexists(directory):
-        return True
-    return directory.is_dir() and (not any(directory.iterdir()) or _record_in(directory).get("job") == job_id)
-
-
-def _record_in(directory: Path) -> dict[str, Any]:
-    with contextlib.suppress(OSError, ValueError):
-        return dict(json.loads((directory / _RECORD).read_bytes()))
-    return {}
-
-
-def was_fetched(run: Run) -> bool:
-    return bool(_record_in(usual_directory(run)).get("has_ended"))
+    # Whether the cluster or a worker may still have such files.
+    lacks_saved_files: bool = False
 
 
 async def fetch(transport: Transport, run: Run, directory: Path) -> Fetched | None:
     """None if the run has saved nothing."""
-    missed: list[str] = []
+    if run.job.get("files_removed"):
+        return _fetched_before(directory, run, "has no files any more", _REMOVED)
     archives = await archives_of(transport, run)
-    for archive in archives:
+    try:
+        fetched = await _fetch_best(transport, run, archives, directory)
+    except _Moved as moved:
+        return await fetch(transport, moved.run, directory)
+    if run.has_ended and not (fetched and fetched.lacks_saved_files):
+        await _confirm(transport, run, archives)
+    return fetched
+
+
+class _Moved(Exception):
+    """An archive has moved while it was fetched, as from the worker into the cluster."""
+
+    def __init__(self, run: Run) -> None:
+        self.run = run
+
+
+async def _fetch_best(transport: Transport, run: Run, archives: Archives, directory: Path) -> Fetched | None:
+    loss, is_missed = archives.loss, False
+    for archive in archives.newest_first:
+        if archive.version < _version_in(directory, run) or _has_all_of(directory, archive):
+            break
         try:
-            async with downloaded(archive, directory.parent if not directory.exists() else directory) as file:
-                fetched = _unpack(file, archive, directory, run)
-            return fetched._replace(losses=[*missed, *fetched.losses])
+            fetched = await _bring(run, archive, archives, directory, loss)
+            return fetched._replace(lacks_saved_files=is_missed or fetched.lacks_saved_files)
         except ApiError as error:
-            if archive is archives[-1] or not is_gone(error):
+            if not why_missing(error):
                 raise
-            missed.append(f"its newest files cannot be read: {error.detail}")
-    return None
+            now = await read(transport, run.id)
+            if any(now.job.get(field) != run.job.get(field) for field in ("saved", "last_saves")):
+                raise _Moved(now) from None
+            loss, is_missed = loss or f"its newest files {why_missing(error)}", True
+    if not loss and not archives.newest_first:
+        return None
+    fetched = _fetched_before(directory, run, "has nothing to fetch", loss)
+    newest = archives.newest_first[0].version if archives.newest_first else fetched.version
+    is_behind = fetched.version < newest or (bool(archives.loss) and fetched.version.stage != LAST)
+    return fetched._replace(losses=[loss, *fetched.losses], lacks_saved_files=is_missed) if is_behind else fetched
 
 
-def _unpack(file: IO[bytes], archive: Archive, directory: Path, run: Run) -> Fetched:
-    earlier = _record_in(directory).get("files", {})
-    directory.mkdir(exist_ok=True)
-    # An interrupted fetch leaves a directory that the next one recognises.
-    _write_record(directory, {"job": run.id, "files": earlier})
-    with tempfile.TemporaryDirectory(prefix=".ciro-", dir=directory) as name:
-        draft = _Draft(Path(name))
-        try:
-            with tarfile.open(fileobj=file, mode="r:") as tar:
-                for entry in tar:
-                    draft.add(tar, entry)
-        except tarfile.TarError as error:
-            raise CiroError("bad_archive", f"the worker's archive is damaged: {error}") from None
-        blocked = [name for name in draft.sizes if not _may_write(directory, name, earlier.get(name))]
-        if blocked:
-            detail = f"these in {directory} were changed after the last fetch: {some(blocked)}"
-            raise CiroError("not_empty", detail, "Name a new directory with --into.")
-        stamps = {name: _stamp(draft.root / name) for name in draft.sizes}
-        _write_record(directory, {"job": run.id, "files": earlier | stamps, "has_ended": run.has_ended})
-        for name in draft.sizes:
-            (directory / name).parent.mkdir(parents=True, exist_ok=True)
-            (draft.root / name).replace(directory / name)
-    return Fetched(directory, archive, draft.sizes, draft.notes, draft.losses())
+def _version_in(directory: Path, run: Run) -> Version:
+    """The record of 0.7.0 has no version."""
+    record = record_in(directory)
+    return Version(*record.get("version", (run.attempt, LAST) if record.get("has_ended") else (0, 0)))
 
 
-def _write_record(directory: Path, record: dict[str, Any]) -> None:
-    draft = directory / f"{_RECORD}.new"
-    draft.write_text(json.dumps(record))
-    draft.replace(directory / _RECORD)
+def _has_all_of(directory: Path, archive: Archive) -> bool:
+    record = record_in(directory)
+    is_same = record.get("sha256") == archive.download.sha256 and not record.get("lacks_saved_files")
+    return is_same and not changed_files(directory)
 
 
-def _stamp(path: Path) -> list[int]:
-    about = path.lstat()
-    return [about.st_size, about.st_mtime_ns]
+def _fetched_before(directory: Path, run: Run, what: str, why: str) -> Fetched:
+    record = record_in(directory)
+    if not record.get("files") or "arriving" in record:
+        raise CiroError("files_gone", why or f"{directory} has a part of newer files", f"{run.name} {what}.")
+    missing = {name for name in changed_files(directory) if not (directory / name).exists()}
+    sizes = {name: stamp[0] for name, stamp in record["files"].items() if name not in missing}
+    losses = [
+        *record.get("losses", []),
+        *[f"files that were deleted here cannot be fetched again: {why}"] * bool(missing),
+    ]
+    is_whole, notes = record.get("is_whole", True), record.get("notes", [])
+    lacks_saved_files = record.get("lacks_saved_files", False)
+    return Fetched(directory, _version_in(directory, run), is_whole, sizes, notes, losses, lacks_saved_files)
 
 
-def _may_write(directory: Path, name: str, stamp: list[int] | None) -> bool:
-    above = (directory / it for it in list(PurePosixPath(name).parents)[:-1])
-    if any(os.path.lexists(it) and (it.is_symlink() or not it.is_dir()) for it in above):
-        return False
-    return not os.path.lexists(directory / name) or _stamp(directory / name) == stamp
+async def _bring(run: Run, archive: Archive, archives: Archives, directory: Path, loss: str) -> Fetched:
+    """`loss` says why this is not the newest archive."""
+    is_best = archive is archives.newest_first[0]
+    with drafts_in(directory, run.id) as drafts:
+        newest = await _unpacked(archive, drafts / "newest")
+        sources = {name: newest.root / name for name in newest.sizes}
+        losses = newest.on_refused()
+        for place_name, older in _older(run, archives).items() if is_best else []:
+            try:
+                sources |= await _differing(older, newest, drafts / place_name)
+            except ApiError as error:
+                if not why_missing(error):
+                    raise
+                losses.append(f"the files for {place_name}/ {why_missing(error)}")
+        if not archive.is_whole and not any(name.startswith(f"{EARLIER}/") for name in sources):
+            sources |= _set_aside(directory, newest, drafts / "replaced")
+        lacks_saved_files = bool(losses)
+        # The notice of a result would name the files that are gone.
+        losses += [] if loss else newest.on_left_out()
+        if archive.left_out:
+            losses.append(
+                f"these were being written, and are missing or older: {archive.left_out.replace('project/', '')}"
+            )
+        sizes = {name: source.stat().st_size for name, source in sources.items()}
+        about = {"version": archive.version, "sha256": archive.download.sha256, "has_ended": run.has_ended}
+        about |= {"is_whole": archive.is_whole, "notes": newest.notes, "losses": losses}
+        place(directory, sources, about | {"lacks_saved_files": lacks_saved_files})
+    losses = [loss, *losses] if loss else losses
+    return Fetched(directory, archive.version, archive.is_whole, sizes, newest.notes, losses, lacks_saved_files)
 
 
-class _Draft:
-    """The files of an archive, in a new directory."""
-
-    def __init__(self, root: Path) -> None:
-        self.root = root
-        self.sizes: dict[str, int] = {}
-        self.notes: list[str] | None = None
-        self._refused: list[str] = []
-        self._left_out = ""
-
-    def add(self, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
-        parts = PurePosixPath(entry.name).parts
-        if entry.isdir():
-            return
-        content = tar.extractfile(entry) if entry.isfile() and not entry.issparse() else None
-        if content is None or not parts or not all(map(_is_safe, parts)):
-            self._refused.append(entry.name)
-        elif parts == (END,):
-            self.notes = _notes_in(content.read(_TEXT_BYTES_MAX))
-        elif parts == (_LEFT_OUT,):
-            self._left_out = content.read(_TEXT_BYTES_MAX).decode(errors="replace")
-        elif name := _local_name(parts):
-            self._write(name, content, entry)
-
-    def _write(self, name: str, content: IO[bytes], entry: tarfile.TarInfo) -> None:
-        path = self.root / name
-        try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-            file = path.open("xb")
-        except (OSError, ValueError):
-            # Such as a name that occurs twice, is too long, or differs only in case on a Mac.
-            return self._refused.append(name)
-        with file:
-            shutil.copyfileobj(content, file, 1 << 20)
-        if entry.mode & 0o100:
-            path.chmod(path.stat().st_mode | 0o100)
-        self.sizes[name] = entry.size
-
-    def losses(self) -> list[str]:
-        refused = [f"these cannot be written here: {some([it[:200] for it in self._refused])}"] if self._refused else []
-        return refused + ([f"the worker has left out {some(self._left_out.splitlines())}"] if self._left_out else [])
+def _older(run: Run, archives: Archives) -> dict[str, Archive]:
+    """By the names of their directories."""
+    older = {f"{OF_ATTEMPT}{it.version.attempt}": it for it in archives.of_earlier_attempts if run.has_ended}
+    return older | ({EARLIER: archives.earlier} if archives.earlier else {})
 
 
-def _is_safe(part: str) -> bool:
-    is_special = part in ("/", "//", "..") or is_private(part.lower())
-    return not is_special and not (os.name == "nt" and _NOT_ON_WINDOWS.search(part))
+async def _unpacked(archive: Archive, root: Path) -> Draft:
+    draft = Draft(root)
+    async with downloaded(archive, root.parent) as file:
+        draft.unpack(file)
+    return draft
 
 
-def _notes_in(content: bytes) -> list[str]:
-    with contextlib.suppress(ValueError, TypeError, KeyError, RecursionError):
-        return [str(note)[:500] for note in json.loads(content)["notes"][:10]]
-    return []
+async def _differing(archive: Archive, newest: Draft, root: Path) -> dict[str, Path]:
+    """The files of an older archive that the newest one has changed or lacks, under the name of `root`."""
+    draft = await _unpacked(archive, root)
+    draft.drop_files_in(newest)
+    return {f"{root.name}/{name}": root / name for name in draft.sizes if name != LOG or root.name != EARLIER}
 
 
-def _local_name(parts: tuple[str, ...]) -> str | None:
-    """The path below the run's directory for one below `outputs`. None for our own hidden files."""
-    top, *rest = parts
-    if rest and top in (PROJECT, HOME):
-        name = "/".join(rest if top == PROJECT else [_HOME, *rest])
-    else:
-        name = top if not rest and (top == LOG or top.startswith(".ciro-")) else "/".join([_PARENT, *parts])
-    return None if name.lower().startswith(".ciro-") else name
+def _set_aside(directory: Path, newest: Draft, root: Path) -> dict[str, Path]:
+    """Copies the whole files of an earlier fetch that these would replace, if the cluster no longer has them."""
+    record, draft = record_in(directory), Draft(root)
+    replaced = (record.get("files", {}).keys() & newest.sizes.keys()) - {LOG, *changed_files(directory)}
+    for name in replaced if record.get("is_whole", True) and "arriving" not in record else []:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        draft.sizes[name] = Path(shutil.copy(directory / name, root / name)).stat().st_size
+    draft.drop_files_in(newest)
+    return {f"{EARLIER}/{name}": root / name for name in draft.sizes}
 
 
-def entries_in(directory: Path, job_id: str) -> Iterator[tuple[str, Path]]:
-    """The files in a run's directory, with their paths below `outputs`. None if it is not that run's."""
-    if _record_in(directory).get("job") != job_id:
+async def _confirm(transport: Transport, run: Run, archives: Archives) -> None:
+    """Below feature level 9 the cluster refuses this, and keeps the files for a fixed time."""
+    if run.job.get("files_fetched") and not run.job.get("last_saves"):
         return
-    for path in sorted(filter(Path.is_file, directory.rglob("*"))):
-        top, *rest = parts = path.relative_to(directory).parts
-        if top != LOG and not top.startswith(".ciro-") and not any(map(is_private, parts)):
-            yield "/".join({_HOME: [HOME, *rest], _PARENT: rest}.get(top, [PROJECT, *parts])), path
+    body = json.dumps({"sha256": archives.digests()}).encode()
+    with contextlib.suppress(CiroError):
+        await transport.call("POST", f"/jobs/{run.id}/fetched", body=body, headers={"Content-Type": "application/json"})
+        return
+    if run.awaits_fetch():
+        say(f"warning: the cluster does not know that you have the files; `ciro fetch {run.name}` tells it")

@@ -26,6 +26,7 @@ from .screen import is_same_place, say, size_text
 from .selection import Selection
 
 _GRACE_SECS = 30
+_LEVEL_THAT_KEEPS_FILES = 9
 _LABEL_BYTES_MAX = 4000
 _NAME_LETTERS = "abcdefghjkmnpqrstuvwxyz23456789"
 
@@ -60,6 +61,8 @@ class Prepared(NamedTuple):
     funds: Funds
     # What may explain an error of the command, and has scrolled away by then.
     reminder: str
+    # Whether the cluster will keep the run's files until they are fetched.
+    awaits_fetch: bool
 
 
 async def prepare(transport: Transport, options: Options) -> Prepared:
@@ -73,6 +76,9 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     funds, name = await asyncio.gather(
         funds_of(transport, caller["prepaid"], options.max_price), _free_name(transport, options, command)
     )
+    confirms_fetch = cluster["feature_level"] >= _LEVEL_THAT_KEEPS_FILES
+    if confirms_fetch and caller["client"]:
+        await _check_unfetched(transport)
     start = await run.named(transport, options.earlier) if options.earlier else None
     if start and not cluster["closed"] and options.wishes.trusted:
         earlier.check_trust(start)
@@ -89,6 +95,8 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     first_lines.tell_packages(site)
     pieces = parcel.pieces_of(files, site.files if site else [], cluster["max_file_bytes"])
     place = _with_cache(place, sum(piece.size for piece in pieces), files)
+    start_archive = await earlier.archive_of(transport, start) if start else None
+    place = _with_disk(place, pieces, start_archive.download.size if start_archive else 0)
     timeout = placement.timeout(place, options.timeout_secs, funds)
     first_lines.tell_terms(place, timeout, funds)
 
@@ -105,14 +113,25 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         "shared": [piece.item() for piece in pieces],
         "payload": base64.b64encode(json.dumps(plan).encode()).decode(),
     }
+    if confirms_fetch:
+        submission["confirms_fetch"] = True
     if options.is_resumable and (price := funds.price_to_continue()):
         submission["max_price"] = str(price)
     elif options.max_price is not None:
         submission["max_price"] = str(funds.max_price)
     if start:
         earlier.warn_of_options(start, options.wishes.gpus, submission["shared"])
-        submission["resume_from"] = await earlier.start_from(transport, start)
-    return Prepared(submission, funds, first_lines.on_withheld(root, files))
+        submission["resume_from"] = await earlier.start_from(transport, start, start_archive)
+        # The files may have come from this machine.
+        _with_disk(place, pieces, submission["resume_from"]["size"])
+    awaits_fetch = confirms_fetch and bool(caller["client"])
+    return Prepared(submission, funds, first_lines.on_withheld(root, files), awaits_fetch)
+
+
+async def _check_unfetched(transport: Transport) -> None:
+    if refusal := (await transport.call("GET", "/files/runs", {"consistency": "linearizable"}))["refusal"]:
+        hint = "Get their files with `ciro fetch NAME...`, or give them up with `ciro rm NAME...`."
+        raise CiroError("unfetched_runs", refusal, hint)
 
 
 def _command_of(options: Options, root: Path, data: list[selection.Data]) -> Placed:
@@ -163,6 +182,22 @@ def _with_cache(place: Placement, size: int, files: Selection) -> Placement:
         return fitting
     detail = f"code, data and packages have {size_text(size)}, but the largest cache has {placement.cache_text(place)}"
     raise parcel.too_large(detail, files, "An owner can raise the worker's inputs.cache_bytes.")
+
+
+def _with_disk(place: Placement, pieces: list[parcel.Piece], start_bytes: int) -> Placement:
+    """As in `src/base/wire/open_job.rs`: an archive and the files to start from lie on the disk twice."""
+    size = sum(piece.size * (2 if piece.item()["unpack"] else 1) for piece in pieces) + 2 * start_bytes
+    if fitting := placement.with_disk_for(place, size, start_bytes):
+        return fitting
+    if not start_bytes:
+        detail = f"code, data and packages need {size_text(size)} while they are unpacked"
+        raise CiroError("no_worker_fits", f"{detail}, and no worker has that", "An owner can raise limits.disk_mb.")
+    detail = f"no worker has room for the files of --from ({size_text(start_bytes)}): this run needs {size_text(size)}"
+    hint = (
+        "Fetch that run, copy only the files that you need into the project, and leave out --from. "
+        "An owner can raise limits.disk_mb and outputs.store_bytes."
+    )
+    raise CiroError("no_worker_fits", detail, hint)
 
 
 def _fields_of_options(options: Options) -> dict[str, Any]:

@@ -160,6 +160,15 @@ def with_cache_for(placement: Placement, size: int) -> Placement | None:
     return placement._replace(offers=offers) if offers else None
 
 
+def with_disk_for(placement: Placement, size: int, start_bytes: int) -> Placement | None:
+    def fits(offer: Offer) -> bool:
+        disk, checkpoint = offer.get("disk_bytes"), offer.get("checkpoint_bytes")
+        return (disk is None or disk >= size) and (checkpoint is None or checkpoint >= start_bytes)
+
+    offers = [it for it in placement.offers if fits(it)]
+    return placement._replace(offers=offers) if offers else None
+
+
 def cache_text(placement: Placement) -> str:
     return size_text(max(it["cache_bytes"] for it in placement.offers))
 

@@ -37,6 +37,10 @@ class Run:
         """Whether it waits to continue from a save of its own, as it does after a preemption."""
         return self.state == "pending" and bool((self.job.get("saved") or {}).get("attempt")) and not self.machine()
 
+    def awaits_fetch(self) -> bool:
+        """Whether the cluster keeps its files until their fetch is confirmed."""
+        return self.job.get("files_fetched") is False and "files_expire_at" not in self.job
+
     def seconds(self) -> float | None:
         """Of its last attempt."""
         if not self.job["assigned_at"]:

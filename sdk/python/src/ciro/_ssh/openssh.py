@@ -123,5 +123,9 @@ def has_exit_status(log: str) -> bool:
     return re.search(rf"{re.escape(_SESSION_LOOP)}.*: Exit status [0-9]+$", log, re.MULTILINE) is not None
 
 
+def has_had_session(log: str) -> bool:
+    return _SESSION_LOOP in log
+
+
 def errors_in(log: str) -> list[str]:
     return [line for line in log.splitlines() if _SESSION_LOOP not in line]

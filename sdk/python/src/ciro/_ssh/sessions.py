@@ -25,6 +25,7 @@ class ShellEnd(NamedTuple):
     code: int
     # The connection has ended before the shell.
     is_broken: bool
+    has_connected: bool = False
 
 
 def shell(job_id: str, ports: Sequence[Port], flags: Sequence[str]) -> ShellEnd:
@@ -36,7 +37,8 @@ def shell(job_id: str, ports: Sequence[Port], flags: Sequence[str]) -> ShellEnd:
         log = path.read_text(errors="replace")
     for error in openssh.errors_in(log):
         say(error)
-    return ShellEnd(code, is_broken=code == openssh.BROKEN and not openssh.has_exit_status(log))
+    is_broken = code == openssh.BROKEN and not openssh.has_exit_status(log)
+    return ShellEnd(code, is_broken, openssh.has_had_session(log))
 
 
 def in_foreground(job_id: str, ports: Sequence[Port], flags: Sequence[str] = (), line: str | None = None) -> int:

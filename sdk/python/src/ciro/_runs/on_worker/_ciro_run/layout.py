@@ -19,7 +19,7 @@ import time
 from collections.abc import Iterator
 
 from .names import some
-from .plan import CODE, DATA, END, HOME, LOG, OWNER, SENT, SOURCE_SUFFIXES, TIMES
+from .plan import CODE, DATA, END, HOME, LEFT_OUT, LOG, OWNER, SENT, SOURCE_SUFFIXES, TIMES
 
 
 def lay_out(files: str, outputs: str, earlier_run_ns: int | None) -> None:
@@ -43,6 +43,7 @@ def _take_over(outputs: str) -> bool:
     """Removes the marks of an earlier attempt or run. Returns whether this job has not been here before."""
     job, mark = os.environ["CIRO_JOB_ID"], os.path.join(outputs, OWNER)
     _remove(os.path.join(outputs, END))
+    _remove(os.path.join(outputs, LEFT_OUT))
     with contextlib.suppress(OSError), open(mark) as file:
         if file.read() == job:
             return False

@@ -34,7 +34,7 @@ def _tidy(files: str, outputs: str) -> tuple[list[str], list[str], list[str]]:
     """Returns the private names, the links that it has removed, and the links to data that the command has made."""
     private, links, moved = [], [], []
     shared, inside = f"{files}/.ciro-", os.path.realpath(outputs) + "/"
-    for entry in _entries(outputs):
+    for entry in entries_below(outputs):
         if is_private(entry.name):
             private.append(_shown(entry.path, outputs))
         elif entry.is_symlink():
@@ -51,12 +51,12 @@ def _tidy(files: str, outputs: str) -> tuple[list[str], list[str], list[str]]:
 
 
 def _temporary_files(temporary: str) -> list[str]:
-    files = (entry for entry in _entries(temporary) if entry.is_file(follow_symlinks=False))
+    files = (entry for entry in entries_below(temporary) if entry.is_file(follow_symlinks=False))
     names = [os.path.relpath(entry.path, temporary) for entry in files if entry.stat().st_size]
     return [name for name in names if not name.startswith(_LIBRARIES)]
 
 
-def _entries(root: str) -> Iterator[os.DirEntry[str]]:
+def entries_below(root: str) -> Iterator[os.DirEntry[str]]:
     """Enters no link, and no directory with a private name."""
     directories = [root]
     while directories:

@@ -22,6 +22,11 @@ SENT = ".ciro-sent"
 OWNER = ".ciro-job"
 # An `End`. Without it, the files were saved while the command ran.
 END = ".ciro-end"
+# The worker names in it what an archive lacks.
+LEFT_OUT = "ciro-left-out.txt"
+# Beside `outputs`: a link whose target is the command's start time. While it exists, the worker makes periodic saves
+# only if that process lives, and takes a last save for half written.
+COMMAND_MARK = ".ciro-command"
 
 # A command takes only the secrets that its job type lists, so all are in this one, as JSON.
 SECRETS = "FUNCTION_SECRETS"

@@ -4,6 +4,7 @@ Invariants
 
 * SIGTERM reaches the command and the guests as SIGINT. The runner outlives it until they have ended, or are late.
 * The runner kills no command that is writing a file. The worker does that, and keeps the earlier version.
+* The command's mark is removed only if no file can be half written because of a signal.
 * Standard input is empty, so a program that asks a question fails at once instead of waiting at the client's cost.
 """
 
@@ -24,14 +25,18 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from . import programs
-from .plan import INTERRUPTED, Plan
+from .background import QUIET_SECS, Activity
+from .plan import COMMAND_MARK, FAILED, INTERRUPTED, LOG, Plan
 
 _POLL_SECS = 0.1
 # Without output there is nothing to wait for, and the command is probably ending.
 _SILENT_POLL_SECS = 0.02
-# After the command, its other processes get this long to pass on their output.
+# After an interrupted command, its other processes get this long to end by themselves.
 _LINGER_SECS = 2
-_LEFT_NOTE = "background processes were ended with the command; a script waits for them with `wait`"
+# After any other end, they get this long while they work.
+_WORK_SECS = 300
+_WAIT_ADVICE = "a script waits for its background processes with `wait`"
+_SIGNAL_CODES = range(129, 193)
 _CANNOT_EXECUTE, _NOT_FOUND = 126, 127
 _PR_CAPBSET_DROP, _CAP_DAC_OVERRIDE = 24, 1
 
@@ -42,7 +47,7 @@ class Ended(NamedTuple):
     notes: list[str]
 
 
-def run(plan: Plan, directory: str, variables: dict[str, str], log_path: str) -> Ended:
+def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str) -> Ended:
     reader, writer = _terminal(*plan["terminal"]) if plan["terminal"] else os.pipe()
     error_reader, error_writer = (reader, writer) if plan["merges_streams"] else os.pipe()
     _obey_file_modes()
@@ -64,11 +69,21 @@ def run(plan: Plan, directory: str, variables: dict[str, str], log_path: str) ->
     signal.signal(signal.SIGTERM, lambda *_: group.interrupt())
     for descriptor in {writer, error_writer}:
         os.close(descriptor)
-    log = os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    mark = os.path.join(os.path.dirname(outputs), COMMAND_MARK)
+    # On a full disk, the worker takes the files for half written in any case.
+    with contextlib.suppress(OSError):
+        os.symlink(programs.start_time(command.pid), mark)
+    log = os.open(os.path.join(outputs, LOG), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
     try:
-        return _copy_until_end(group, {error_reader: 2, reader: 1}, log, os.path.realpath(os.path.dirname(log_path)))
+        ended = _copy_until_end(group, {error_reader: 2, reader: 1}, log, os.path.realpath(outputs))
     finally:
         os.close(log)
+    was_killed = ended.exit_code in _SIGNAL_CODES and group.interrupted_at is None
+    is_writing = any(programs.is_writing(process, os.path.realpath(outputs)) for process in group.own())
+    if not (was_killed or is_writing or group.has_stopped_work):
+        with contextlib.suppress(OSError):
+            os.unlink(mark)
+    return ended
 
 
 def _terminal(columns: int, rows: int) -> tuple[int, int]:
@@ -106,11 +121,22 @@ class _Group:
         self.pid = pid
         self.interrupted_at: float | None = None
         self.notes: list[str] = []
+        # Whether processes were stopped that the command had left, and that still worked.
+        self.has_stopped_work = False
 
     def interrupt(self) -> None:
         self.interrupted_at = self.interrupted_at or time.monotonic()
         self.send(signal.SIGINT)
         self.notes += programs.interrupt_guests()
+
+    def stop_work(self, processes: list[programs.Process]) -> None:
+        self.interrupted_at = time.monotonic()
+        for process in processes:
+            if process.name not in programs.FILTERS:
+                programs.interrupt(process)
+        minutes, names = _WORK_SECS // 60, programs.names_of(processes)
+        self.notes.append(f"these still worked {minutes} minutes after the command, and were stopped: {names}")
+        self.notes.append(_WAIT_ADVICE)
 
     def own(self) -> list[programs.Process]:
         return [process for process in programs.live(self.pid) if not process.is_guest]
@@ -140,13 +166,47 @@ def _copy_until_end(group: _Group, streams: dict[int, int], log: int, outputs: s
         _copy_ready(streams, log)
         if group.is_late() and (killed := group.kill_unless_writing(outputs)):
             return Ended(INTERRUPTED, group.notes + programs.note_on_late(killed))
-    _copy_while(lambda: streams or group.own(), time.monotonic() + _LINGER_SECS, streams, log)
+    working: list[programs.Process] = []
     if group.interrupted_at is None:
-        return Ended(exit_code, [_LEFT_NOTE] if streams or group.own() else [])
-    # A shell makes the processes that it starts with & ignore SIGINT.
-    group.send(signal.SIGTERM)
-    _copy_while(lambda: streams or group.awaited(), group.interrupted_at + programs.SAVING_SECS, streams, log)
+        working = _wait_for_work(group, streams, log, outputs)
+    else:
+        _copy_while(lambda: streams or group.own(), time.monotonic() + _LINGER_SECS, streams, log)
+    group.has_stopped_work = bool(working)
+    if group.interrupted_at is not None:
+        # A shell makes the processes that it starts with & ignore SIGINT.
+        group.send(signal.SIGTERM)
+    elif working:
+        group.stop_work(working)
+        exit_code = exit_code or FAILED
+    else:
+        names = programs.names_of(group.own())
+        return Ended(
+            exit_code, [f"these were idle after the command, and were ended: {names}; {_WAIT_ADVICE}"] * bool(names)
+        )
+    deadline = (group.interrupted_at or 0) + programs.SAVING_SECS
+    _copy_while(lambda: streams or group.awaited(), deadline, streams, log)
     return Ended(exit_code, group.notes + programs.note_on_late(group.awaited()))
+
+
+def _wait_for_work(group: _Group, streams: dict[int, int], log: int, outputs: str) -> list[programs.Process]:
+    """Returns the processes that are left at an interrupt or after the longest wait. Empty if none of them works."""
+    began = time.monotonic()
+    activity = Activity(outputs, group.own())
+    has_told = False
+    while (left := group.own()) or streams:
+        waited = time.monotonic() - began
+        if group.interrupted_at is not None or waited > _WORK_SECS:
+            return left
+        if activity.is_idle(left):
+            break
+        if waited > QUIET_SECS + 1 and not has_told:
+            minutes, names = _WORK_SECS // 60, programs.names_of(left)
+            _write(2, f"ciro: the command has ended; waiting up to {minutes} minutes for {names}\n".encode())
+            has_told = True
+        _copy_while(lambda: streams, time.monotonic() + _POLL_SECS, streams, log)
+        if left and not streams:
+            time.sleep(_POLL_SECS)
+    return []
 
 
 def _copy_while(goes_on: Callable[[], object], deadline: float, streams: dict[int, int], log: int) -> None:

@@ -18,7 +18,7 @@ SAVING_SECS = 25
 # A signal would make them hang up the programs inside.
 _MULTIPLEXERS = ("tmux", "tmux: server", "tmux: client", "screen")
 # They end with their input. A program that prints while it saves needs them until then.
-_FILTERS = ("tee",)
+FILTERS = ("tee",)
 
 
 class Process(NamedTuple):
@@ -29,6 +29,9 @@ class Process(NamedTuple):
     # One bit for each signal.
     ignored: int
     variables: list[bytes]
+    # With those of the children that it has waited for.
+    cpu_ticks: int
+    waits_for_disk: bool
     is_guest: bool = False
 
     def ignores(self, number: int) -> bool:
@@ -67,18 +70,30 @@ def _process(pid: int) -> Process | None:
     fields, name = tail.split(), head.partition(b"(")[2].decode(errors="replace")
     if not fields or fields[0] == b"Z":
         return None
-    return Process(pid, name, int(fields[1]), int(fields[2]), int(fields[30]), variables)
+    cpu_ticks = sum(map(int, fields[11:15]))
+    return Process(pid, name, int(fields[1]), int(fields[2]), int(fields[30]), variables, cpu_ticks, fields[0] == b"D")
+
+
+def start_time(pid: int) -> str:
+    """In clock ticks since the machine's start."""
+    with open(f"/proc/{pid}/stat", "rb") as stat:
+        return stat.read().rpartition(b")")[2].split()[19].decode()
+
+
+def interrupt(process: Process) -> signal.Signals:
+    """Returns the signal. A shell makes the processes that it starts with & ignore SIGINT."""
+    number = signal.SIGTERM if process.ignores(signal.SIGINT) else signal.SIGINT
+    with contextlib.suppress(OSError):
+        os.kill(process.pid, number)
+    return number
 
 
 def interrupt_guests() -> list[str]:
     """Returns the notes for the client."""
     told: dict[str, set[str]] = {}
     for process in live(None):
-        if process.is_guest and process.is_awaited() and process.name not in _FILTERS:
-            number = signal.SIGTERM if process.ignores(signal.SIGINT) else signal.SIGINT
-            told.setdefault(number.name, set()).add(process.name)
-            with contextlib.suppress(OSError):
-                os.kill(process.pid, number)
+        if process.is_guest and process.is_awaited() and process.name not in FILTERS:
+            told.setdefault(interrupt(process).name, set()).add(process.name)
     return [f"these were still running in a shell, and got {it}: {', '.join(sorted(told[it]))}" for it in sorted(told)]
 
 
@@ -93,5 +108,9 @@ def is_writing(process: Process, directory: str) -> bool:
 
 
 def note_on_late(processes: list[Process]) -> list[str]:
-    names = ", ".join(sorted({process.name for process in processes}))
-    return [f"these had not ended {SAVING_SECS} s after the interrupt, and may not have saved: {names}"] * bool(names)
+    note = f"these had not ended {SAVING_SECS} s after the interrupt, and may not have saved: {names_of(processes)}"
+    return [note] if processes else []
+
+
+def names_of(processes: list[Process]) -> str:
+    return ", ".join(sorted({process.name for process in processes}))

@@ -6,12 +6,13 @@ and the temporary files.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import sys
 
 from . import environment, layout, leftovers, process, sessions
-from .plan import END, FAILED, LOG, PROJECT, RUNNER_PID, End, Plan
+from .plan import END, FAILED, PROJECT, RUNNER_PID, End, Plan
 
 
 def main(files: str, outputs: str) -> int:
@@ -37,10 +38,11 @@ def _run(plan: Plan, files: str, outputs: str) -> int:
     if host:
         ended = process.Ended(host.wait(scratch, plan["idle_secs"]), sessions.end_guests())
     else:
-        ended = process.run(plan, directory, variables, os.path.join(outputs, LOG))
+        ended = process.run(plan, directory, variables, outputs)
 
     notes = leftovers.notes_on(files, outputs, variables["TMPDIR"], own_names)
     end: End = {"exit_code": ended.exit_code, "notes": notes + ended.notes}
-    with open(os.path.join(outputs, END), "w") as file:
+    # A full disk changes nothing about the command's end.
+    with contextlib.suppress(OSError), open(os.path.join(outputs, END), "w") as file:
         json.dump(end, file)
     return ended.exit_code

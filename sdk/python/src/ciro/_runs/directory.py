@@ -1,0 +1,161 @@
+"""The directory with a run's files on this machine, and its record of what fetches have written there.
+
+Invariants
+
+* A file is replaced only if an earlier fetch of the same run has written it, and nobody has changed it.
+* No file is deleted, and nothing is written through a link.
+* A fetch that is killed at any moment leaves a directory that the next one completes.
+"""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+from .._errors import CiroError
+from .on_worker._ciro_run.names import some
+from .run import Run
+from .unpacking import name_on_worker
+
+# The earlier versions of files that may be half written, and the files of an attempt that no later one has continued.
+EARLIER, OF_ATTEMPT = "ciro-earlier", "ciro-attempt-"
+_RECORD = ".ciro-fetched"
+_NEW_RECORD = f"{_RECORD}.new"
+_DRAFT = ".ciro-draft-"
+# With more files, one sync of all disks is faster than one of each file.
+_SYNCED_FILES_MAX = 100
+
+Record = dict[str, Any]
+
+
+def usual_directory(run: Run) -> Path:
+    """Another run may have had the same name."""
+    directory = Path.home() / "ciro-runs" / _as_directory(run.project) / _as_directory(run.name)
+    return directory if _is_free_for(directory, run.id) else directory.with_name(f"{directory.name}-{run.id[-8:]}")
+
+
+def _as_directory(name: str) -> str:
+    return re.sub(r"[^\w.+-]", "_", name).strip(".")[:100] or "_"
+
+
+def check_directory(directory: Path, job_id: str = "") -> None:
+    """For a directory that the user has named."""
+    if not _is_free_for(directory, job_id):
+        raise CiroError("not_empty", f"{directory} is not an empty directory", "Name a new or empty one with --into.")
+    nearest = next(above for above in [directory, *directory.absolute().parents] if above.exists())
+    if not nearest.is_dir() or not os.access(nearest, os.W_OK):
+        raise CiroError("not_writable", f"you cannot write to {nearest}", "Name another directory with --into.")
+
+
+def _is_free_for(directory: Path, job_id: str) -> bool:
+    if not os.path.lexists(directory):
+        return True
+    if not directory.is_dir():
+        return False
+    is_empty = all(entry.name == _NEW_RECORD for entry in directory.iterdir())
+    return is_empty or record_in(directory).get("job") == job_id
+
+
+def record_in(directory: Path) -> Record:
+    with contextlib.suppress(OSError, ValueError):
+        return dict(json.loads((directory / _RECORD).read_bytes()))
+    return {}
+
+
+def was_fetched(run: Run) -> bool:
+    return bool(record_in(usual_directory(run)).get("has_ended"))
+
+
+def changed_files(directory: Path) -> list[str]:
+    """The files of the record that were changed or deleted since."""
+    stamps: dict[str, list[int]] = record_in(directory).get("files", {})
+    return [name for name, stamp in stamps.items() if _stamp(directory / name) != stamp]
+
+
+@contextlib.contextmanager
+def drafts_in(directory: Path, job_id: str) -> Iterator[Path]:
+    """Yields a place for files that are not complete yet. Those of a fetch that was killed are removed."""
+    directory.mkdir(parents=True, exist_ok=True)
+    for left in directory.glob(f"{_DRAFT}*"):
+        shutil.rmtree(left, ignore_errors=True)
+    if not record_in(directory):
+        _write_record(directory, {"job": job_id})
+    with tempfile.TemporaryDirectory(prefix=_DRAFT, dir=directory) as name:
+        yield Path(name)
+
+
+def place(directory: Path, drafts: Mapping[str, Path], about: Record) -> None:
+    """Moves each draft to its name, durably, and adds `about` to the record."""
+    record = record_in(directory)
+    known: dict[str, list[int]] = record.get("files", {})
+    known |= {name: stamp for name, stamp in record.get("arriving", {}).items() if _stamp(directory / name) == stamp}
+    if blocked := _blocked(directory, drafts, known):
+        detail = f"these in {directory} were changed after the last fetch: {some(blocked)}"
+        raise CiroError("not_empty", detail, "Name a new directory with --into.")
+    stamps = {name: _stamp(draft) for name, draft in drafts.items()}
+    _sync(list(drafts.values()))
+    arriving = {"job": record["job"], "files": known, "arriving": stamps, "version": about["version"]}
+    _write_record(directory, arriving)
+    for name, draft in drafts.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        draft.replace(directory / name)
+    _write_record(directory, {"job": record["job"], "files": known | stamps, **about})
+
+
+def _blocked(directory: Path, drafts: Mapping[str, Path], known: Mapping[str, list[int]]) -> list[str]:
+    parents = {directory / above for name in drafts for above in list(PurePosixPath(name).parents)[:-1]}
+    wrong = {it for it in parents if os.path.lexists(it) and (it.is_symlink() or not it.is_dir())}
+
+    def may_write(name: str) -> bool:
+        is_below_wrong = wrong and not wrong.isdisjoint((directory / name).parents)
+        return not is_below_wrong and _stamp(directory / name) in (None, known.get(name))
+
+    return [name for name in drafts if not may_write(name)]
+
+
+def _sync(files: list[Path]) -> None:
+    """The cluster may delete its copy right after the fetch."""
+    if len(files) > _SYNCED_FILES_MAX and hasattr(os, "sync"):
+        return os.sync()
+    for path in files:
+        with path.open("rb+") as file:
+            os.fsync(file)
+
+
+def _write_record(directory: Path, record: Record) -> None:
+    with (directory / _NEW_RECORD).open("w") as file:
+        file.write(json.dumps(record))
+        file.flush()
+        os.fsync(file)
+    (directory / _NEW_RECORD).replace(directory / _RECORD)
+
+
+def _stamp(path: Path) -> list[int] | None:
+    """None if there is no such file."""
+    try:
+        about = path.lstat()
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    return [about.st_size, about.st_mtime_ns]
+
+
+def entries_in(directory: Path, job_id: str) -> list[tuple[str, Path]]:
+    """The whole files in a run's directory, with their paths below `outputs`. Empty if it is not that run's."""
+    record = record_in(directory)
+    if record.get("job") != job_id:
+        return []
+    newest: dict[tuple[str, ...], Path] = {}
+    earlier: dict[tuple[str, ...], Path] = {}
+    for path in filter(Path.is_file, directory.rglob("*")):
+        parts = path.relative_to(directory).parts
+        if parts[0] == EARLIER:
+            earlier[parts[1:]] = path
+        elif not parts[0].startswith(OF_ATTEMPT):
+            newest[parts] = path
+    whole = newest if record.get("is_whole", True) else newest | earlier
+    return [(name, path) for parts, path in sorted(whole.items()) if parts and (name := name_on_worker(parts))]
