@@ -3,7 +3,6 @@
 //! A caller reads and uploads only its own files. Those who may see or change all jobs may list and remove all files.
 
 mod list;
-mod runs;
 mod upload;
 mod verify;
 
@@ -43,7 +42,7 @@ pub fn routes() -> Vec<Route> {
         .answers_raw(204, "The file was removed", vec![])
         .write()
         .problems(&[Code::UnknownFile, Code::FileInUse]);
-    [vec![list::route(), verify::route(), get, remove], upload::routes(), runs::routes()].concat()
+    [vec![list::route(), verify::route(), get, remove], upload::routes()].concat()
 }
 
 /// The caller's file in the path.

@@ -25,6 +25,7 @@ pub(crate) mod read;
 pub mod receipt;
 mod rerun;
 mod results;
+mod run_files;
 mod secrets;
 mod ssh;
 mod submission;
@@ -36,7 +37,6 @@ mod update;
 
 pub use callback::{QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX, answer as answer_about_callback};
 pub use explain::answer as answer_about_job;
-pub(crate) use submit::note_change;
 pub use summary::Cache as SummaryCache;
 
 use ciro_bodies::explanation::Explanation;
@@ -68,6 +68,7 @@ const IDEMPOTENCY_KEY: Header = Header {
 pub fn routes(limits: &Limits) -> Vec<Route> {
     [
         submissions(limits),
+        run_files::routes(),
         changes(),
         lists(),
         parts(),

@@ -1,17 +1,21 @@
 //! Jobs as clients see them.
 
+mod newest_attempt;
+
 use std::collections::BTreeMap;
 
 use ciro_domain::JobSpec;
 use ciro_domain::jobs::batches::Outdating;
-use ciro_domain::jobs::job::{Cause, Job, Source};
+use ciro_domain::jobs::job::{Job, Source};
 use ciro_domain::state::archive::Archived;
-use ciro_domain::{JobState, State, WorkerId};
+use ciro_domain::{JobState, State};
 use ciro_submission::RunDto;
 use ciro_submission::escalation::EscalationBody;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use self::newest_attempt::Run;
+pub use self::newest_attempt::worker_of;
 use super::bill::{self, ShareBody};
 use super::callback::CallbackBody;
 use super::checkpoints;
@@ -289,47 +293,6 @@ pub struct JobBody {
 pub trait Viewer {
     /// Whether the caller may see the credentials in a job that was submitted so: its client and administrators may.
     fn sees_credentials(&self, source: Source) -> bool;
-}
-
-/// When an attempt ran and on which worker, as far as the job still records it.
-struct Run {
-    worker: Option<WorkerId>,
-    assigned_at: Option<String>,
-    started_at: Option<String>,
-}
-
-impl Run {
-    fn of(job: &Job) -> Self {
-        if let Some(award) = job.leading_run().map(|run| &run.award) {
-            return Self {
-                worker: Some(award.worker),
-                assigned_at: Some(json_format::time(award.assigned_at)),
-                started_at: award.started_at.map(json_format::time),
-            };
-        }
-        let when = |cause| {
-            let mut lines = job.history.iter().rev();
-            let line = lines.find(|line| line.cause == cause && line.attempt == job.attempt)?;
-            Some(json_format::time(line.at))
-        };
-        if !job.state.is_final() {
-            return Self { worker: None, assigned_at: None, started_at: None };
-        }
-        Self { worker: worker_of(job), assigned_at: when(Cause::Awarded), started_at: when(Cause::Started) }
-    }
-}
-
-/// The worker that runs the job, or ran it last.
-pub fn worker_of(job: &Job) -> Option<WorkerId> {
-    if let Some(run) = job.leading_run() {
-        return Some(run.award.worker);
-    }
-    // A pending job has no worker, even if an attempt failed before.
-    if !job.state.is_final() {
-        return None;
-    }
-    let worker = job.outcome.as_ref().map(|outcome| outcome.worker);
-    worker.or_else(|| job.history.iter().rev().find_map(|line| line.worker))
 }
 
 impl JobBody {

@@ -318,7 +318,7 @@ fn bounded(items: usize, most: usize) -> Result<(), Problem> {
 }
 
 /// Adds to the audit that an operator changes a job of others. Clients can not fill the audit.
-pub(crate) async fn note_change(api: &Api, action: &str, job: JobId, caller: &Authorized) -> Result<(), Problem> {
+pub(super) async fn note_change(api: &Api, action: &str, job: JobId, caller: &Authorized) -> Result<(), Problem> {
     if !caller.has(Right::Operate) {
         return Ok(());
     }

@@ -10,13 +10,14 @@
 //! * At intervals and on request, the next checkpoint is packed only when the last one is stored or given up.
 
 mod copy_room;
+mod destination;
 mod run_end;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
@@ -24,10 +25,11 @@ use ciro_blobs::archive;
 use ciro_blobs::checkpoint::{Listing, Packed, Stage, Writing};
 use ciro_blobs::outputs::Outputs;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until, timeout};
 
 pub use self::copy_room::CopyRoom;
+pub use self::destination::{Checkpoint, Destination, Occasion, Outcome, Saved};
 pub use self::run_end::Ended;
 pub(super) use self::run_end::RunExit;
 use super::entrance::Guarded;
@@ -55,59 +57,6 @@ const FILE_TICK: Duration = Duration::from_millis(20);
 
 pub const NO_ROOM: &str = "the worker's disk has no room for a copy of the outputs, so the job continues without this save; \
                            keep fewer files, or use a worker with more free space or a higher limits.disk_mb";
-
-/// What an attempt hands to [`crate::files::checkpoints`].
-#[derive(Debug)]
-pub enum Saved {
-    /// The stamp of the outputs that the attempt starts from.
-    Start(u64),
-    Checkpoint(Checkpoint),
-    /// The cause, and what helps.
-    Failed(String),
-}
-
-#[derive(Debug)]
-pub struct Checkpoint {
-    pub archive: Arc<Packed>,
-    /// The attempt's run time until it was packed.
-    pub used: Duration,
-    pub left_out: Vec<PathBuf>,
-    pub occasion: Occasion,
-    pub done: oneshot::Sender<Outcome>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Occasion {
-    /// An interval has passed, or the program is stopped.
-    Usual,
-    /// The leader would preempt the attempt.
-    Requested,
-    /// The program has succeeded, and its result is too small for these outputs.
-    Final,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// The cluster has these outputs, or they are empty.
-    Stored,
-    Failed,
-    /// A requested save was not tried, because the attempt would have no saves left for its end.
-    TooOften,
-}
-
-/// Where the checkpoints of an attempt go.
-#[derive(Clone, Debug)]
-pub struct Destination {
-    pub queue: mpsc::Sender<Saved>,
-    pub began: Instant,
-    pub stage: PathBuf,
-    pub max_bytes: u64,
-    /// Set if a success needs its final checkpoint. Otherwise it waits for no save.
-    pub has_final: Arc<AtomicBool>,
-    pub room: Arc<CopyRoom>,
-    /// Set at the end of a run.
-    pub last: Arc<OnceLock<Ended>>,
-}
 
 /// Does nothing for a job without checkpoints.
 pub(super) struct Saver<'a> {

@@ -12,7 +12,8 @@ use ciro_base::wire::wasm::{Call, Module};
 use tokio::sync::oneshot;
 
 use super::output::Sink;
-use super::process::{self, Program};
+use super::process;
+use super::program::Program;
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::attempts::running_attempts::Cause;

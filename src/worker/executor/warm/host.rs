@@ -9,7 +9,8 @@ use crate::executor::container::{self, kept::Live};
 use crate::executor::job_processes::JobProcesses;
 use crate::executor::output::Sink;
 use crate::executor::pipes::PipeState;
-use crate::executor::process::{self, Program};
+use crate::executor::process;
+use crate::executor::program::Program;
 use crate::executor::workspace::AttemptDir;
 use crate::executor::{Attempt, AttemptResult, Failure, procfs, progress};
 

@@ -11,9 +11,9 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
+use super::read::read_job;
+use super::submit::note_change;
 use crate::access::{Need, Scope};
-use crate::jobs::note_change;
-use crate::jobs::read::read_job;
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
