@@ -15,7 +15,7 @@ use crate::{Callbacks, SubmissionLimits, spec_file};
 const JOBS: usize = 200;
 
 /// The fields that the submission of a job lacks.
-const LEFT_OUT: [&str; 3] = ["payload", "secrets", "callback_url"];
+const LEFT_OUT: [&str; 4] = ["payload", "secrets", "callback_url", "confirms_fetch"];
 
 /// A cluster that settles jobs by default, so that a lost `settlement` changes the job.
 const LIMITS: SubmissionLimits = SubmissionLimits {
@@ -130,6 +130,7 @@ fn work_options(random: &mut Random) -> Value {
         "preemptible": random.flag(),
         "ssh": random.one_of([json!("allowed"), json!("required")]),
         "run": {"project": random.value("[a-zé /]{1,20}"), "command": random.value("[a-z \n]{1,20}")},
+        "confirms_fetch": random.flag(),
         "keep_warm_secs": random.value(1..999),
         "map": random.value("[a-zé /]{1,20}"),
         "map_size": {"calls": random.value(1..999), "per_job": random.value(1..9)},
