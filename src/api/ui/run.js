@@ -54,6 +54,13 @@ function ownPath(name) {
  */
 const checkpointOf = ({ state, saved }) => (state !== "completed" || saved?.final ? saved : null);
 
+/**
+ * The last save of the newest attempt, if the page lists an earlier save.
+ * @param {Job} job
+ */
+const newerSaveOf = ({ attempt, last_saves, saved }) =>
+  saved && last_saves?.find((it) => it.attempt === attempt && it.place !== "gone" && it.sha256 !== saved.sha256);
+
 /** @param {Job} job */
 const hasForeignCheckpoint = (job) => !!checkpointOf(job) && job.client !== me?.client;
 
@@ -92,7 +99,8 @@ export function runFiles(id, draw) {
   function follow(job) {
     const saved = checkpointOf(job);
     const source = saved?.sha256 ?? (job.state === "completed" ? "result" : "");
-    if (!source || source === asked || job.kept_by === "history" || hasForeignCheckpoint(job)) return;
+    const isGone = job.kept_by === "history" || job.files_removed;
+    if (!source || source === asked || isGone || hasForeignCheckpoint(job)) return;
     asked = source;
     void failureOf(open(source, saved)).then((reason) => {
       if (source !== asked) return;
@@ -104,6 +112,7 @@ export function runFiles(id, draw) {
 
   /** @param {Job} job */
   function content(job) {
+    if (job.files_removed) return note("They were removed from the cluster.");
     if (hasForeignCheckpoint(job)) return note("They are in a checkpoint, which only the run's client can read.");
     if (failure) return note(`The files cannot be listed: ${failure}`);
     if (!shown && job.save_failure?.kept) return note("The worker still has them.");
@@ -120,13 +129,17 @@ export function runFiles(id, draw) {
   function view(job) {
     if (job.kept_by === "history") return null;
     const hasLarge = shown?.files.some((file) => file.size > FILE_BYTES);
+    const newer = newerSaveOf(job);
     return card(
       "Files",
       job.checkpoint_warnings?.map((warning) => h("p", {}, "Warning: ", foreign(plainText(warning)))),
       content(job),
       job.saved?.left_out && shown?.savedAt && note("Missing or older: ", foreign(plainText(job.saved.left_out))),
+      newer && note(`Newer files are ${newer.place === "worker" ? "on its worker" : "in its last save"}.`),
       job.files_expire_at && note(`The cluster keeps them until ${time(job.files_expire_at)}.`),
-      (shown || failure || job.save_failure?.kept) &&
+      job.files_fetched === false && !job.files_expire_at && note("They stay until they are fetched."),
+      (shown || failure || job.save_failure?.kept || newer) &&
+        !job.files_removed &&
         note(
           command("ciro fetch", job),
           ` gets all files${hasLarge ? `, also those above ${bytes(FILE_BYTES)}` : ""}.`,
