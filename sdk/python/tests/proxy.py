@@ -35,7 +35,11 @@ class Proxy:
         with contextlib.suppress(OSError):
             while True:
                 self.sockets.append(client := self.listener.accept()[0])
-                self.sockets.append(node := socket.create_connection(self.node))
+                try:
+                    self.sockets.append(node := socket.create_connection(self.node))
+                except ConnectionError:
+                    shut(client)
+                    continue
                 for ends in [(client, node, self.up), (node, client, self.down)]:
                     threading.Thread(target=copy, args=ends, daemon=True).start()
 

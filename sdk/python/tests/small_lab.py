@@ -81,6 +81,16 @@ class Worker:
         assert done.returncode == code, done.stderr
         return done.stdout + done.stderr
 
+    def until_it_has_room(self):
+        """It measures its disk every few seconds, and avoids a job for minutes that it could not take."""
+        status = [*self.command, "status", "--json"]
+
+        def room():
+            said = subprocess.run(status, env=self.env, capture_output=True, check=False).stdout
+            return json.loads(said)["disk"]["for_jobs_bytes"] if said else 0
+
+        until(lambda: room() > 64 * MIB)
+
     def last_saves(self):
         return list(self.data.glob("work/last-saves/*/outputs"))
 

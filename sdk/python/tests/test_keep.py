@@ -32,6 +32,7 @@ def shared_lab(tmp_path_factory):
 @pytest.fixture
 def lab(shared_lab):
     shared_lab.until_worker_takes_jobs()
+    shared_lab.worker.until_it_has_room()
     yield shared_lab
     for disk in (shared_lab.worker_disk, shared_lab.laptop_disk):
         disk.clear()

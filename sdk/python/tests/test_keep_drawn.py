@@ -92,7 +92,7 @@ class Run:
         return self.user.job(self.name)
 
     def is_whole(self, name, data):
-        with contextlib.suppress(ValueError):
+        with contextlib.suppress(ValueError, TypeError):
             return data == content(self.plan["seed"], name, *map(int, data.partition(b"\n")[0].split()))
         return False
 
@@ -128,7 +128,7 @@ class Run:
                 self.check_files(save["attempt"], ledger, ("", f"ciro-attempt-{save['attempt']}"))
         seconds = time_of(job["finished_at"]) - time_of(job["submitted_at"])
         assert int(job["owed"] or 0) <= PRICE_PER_SECOND * seconds + job["attempt"], f"{self.name} pays a second twice"
-        assert sum(int(share["amount"]) for share in job.get("shares") or []) == int(job["owed"] or 0)
+        assert sum(int(share["owed"]) for share in job.get("shares") or []) == int(job["owed"] or 0)
 
 
 class Round:
@@ -250,6 +250,7 @@ def test_no_closed_file_of_a_drawn_run_is_lost(tmp_path, kind, rounds):
         for seed in range(first, first + rounds):
             print(f"{kind}, seed {seed}", flush=True)
             lab.until_worker_takes_jobs()
+            lab.worker.until_it_has_room()
             with contextlib.ExitStack() as stack:
                 one = Round(lab, user, random.Random(seed), stack)
                 one.play()

@@ -80,9 +80,11 @@ impl Applier<'_> {
             return self.set_place(offer, Place::Checkpoint);
         }
         self.set_place(offer, Place::Stored)?;
+        let saved_by = self.job(offer.job)?.spec.usable_checkpoints().next().map_or(0, |newest| newest.attempt);
         self.change_last_saves(offer.job, |saves| {
             let stored = saves.iter_mut().rev().filter(|save| save.place == Place::Stored);
-            stored.skip(HELD_MAX).for_each(|save| save.place = Place::Gone(REPLACED.to_owned()));
+            let replaced = stored.skip(HELD_MAX).filter(|save| save.offer.attempt < saved_by);
+            replaced.for_each(|save| save.place = Place::Gone(REPLACED.to_owned()));
         })
     }
 

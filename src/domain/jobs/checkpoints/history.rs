@@ -193,9 +193,13 @@ impl Job {
     /// The checkpoint that an attempt has failed to start from, unless the attempt has got further.
     ///
     /// A program that cannot load its state may still write a log, and so save at its exit. That does not count, unless the
-    /// earlier attempt has failed by itself too: then its checkpoint is not from the middle of a write.
+    /// earlier attempt has failed by itself too: then its checkpoint is not from the middle of a write. A run that crashes
+    /// later has got further, although its last save is no checkpoint.
     pub(crate) fn failed_start_from(&self, attempt: u32, used_ms: u64) -> Option<&Checkpoint> {
         let start = self.spec.usable_checkpoints().find(|it| it.attempt != attempt)?;
+        if self.spec.last_save(attempt).is_some() && used_ms >= EARLY_MS.into() {
+            return None;
+        }
         let Some(own) = self.spec.checkpoints().last().filter(|it| it.attempt == attempt) else { return Some(start) };
         let is_of_failure =
             self.history.iter().any(|line| line.attempt == start.attempt && line.cause == Cause::Failed);

@@ -18,7 +18,7 @@ use crate::{Digest, Job, JobId, JobSpec, Timestamp, WorkerId};
 /// Bounds the record of a job. A worker keeps a further one until its owner removes it.
 pub const LISTED_MAX: usize = 128;
 
-/// The stored last saves that a job holds beside its checkpoints.
+/// The stored last saves that a job holds beside its checkpoints. It holds older ones until a later attempt has saved.
 pub(crate) const HELD_MAX: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -61,7 +61,8 @@ impl Market {
 
     fn submit_run(&mut self, n: u8, source: Source, extensions: &[JobExtension]) -> Result<(), &'static str> {
         let extensions = [&[JobExtension::Metered, JobExtension::SaveEverySecs(1), run()], extensions].concat().into();
-        let spec = JobSpec { timeout_secs: 10, extensions, ..fixtures::spec() };
+        let retry = crate::jobs::job::Retry { max_attempts: 9, ..Default::default() }.into();
+        let spec = JobSpec { timeout_secs: 100, retry, extensions, ..fixtures::spec() };
         let Command::Submit(mut submit) = fixture::submit(job(n), spec, fixtures::INPUT) else { panic!() };
         submit.source = source;
         self.after(1, Command::Submit(submit))
@@ -128,6 +129,34 @@ fn a_last_save_is_wanted_until_a_later_attempt_has_completed() {
     assert!(matches!(market.job(1).need_of(&offer), Ok(Need::Needless(_))));
     market.pass_days(1);
     assert!(!market.stores(LAST));
+}
+
+#[test]
+fn a_resumed_run_that_crashes_after_its_start_keeps_its_checkpoint() {
+    for (ms, state) in [(1_000, JobState::Pending), (40_000, JobState::Failed)] {
+        let mut market = Market::with_confirmed_run();
+        market.must(failure(1, 3, "worker_restarted"));
+        market.start_on(4).unwrap();
+        market.deliver_last(&offer(2, 4, false));
+        market.after(ms, failure(2, 4, "exit_code")).unwrap();
+        assert_eq!(market.job(1).state, state);
+    }
+}
+
+#[test]
+fn an_old_last_save_goes_only_when_a_later_attempt_has_saved() {
+    let mut market = Market::with_confirmed_run();
+    for attempt in 1..=5 {
+        assert!(attempt == 1 || market.stores(21));
+        if attempt == 5 {
+            market.after(1, save(attempt, 3, 1, 30)).unwrap();
+        }
+        market.deliver_last(&Offer { file: file(20 + attempt as u8), ..offer(attempt, 3, false) });
+        market.must(failure(attempt, 3, "worker_stopping"));
+        market.after(2_000, FileCommand::Expire { most: 1 }.into()).unwrap();
+        market.start_on(3).unwrap();
+    }
+    assert_eq!(Vec::from_iter(market.job(1).spec.stored_last_saves().map(|it| it.attempt)), [3, 4, 5]);
 }
 
 #[test]
