@@ -87,7 +87,8 @@ class Worker:
 
         def room():
             said = subprocess.run(status, env=self.env, capture_output=True, check=False).stdout
-            return json.loads(said)["disk"]["for_jobs_bytes"] if said else 0
+            disk = said and json.loads(said)["disk"]
+            return disk["for_jobs_bytes"] if disk else 0
 
         until(lambda: room() > 64 * MIB)
 
