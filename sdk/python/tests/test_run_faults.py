@@ -35,7 +35,8 @@ def test_a_run_that_has_saved_ends_with_its_worker_and_from_continues_it(user):
         until_model_is_saved(user, run)
         user.devnet.kill_and_start(user.job()["worker_id"])
         assert run.wait() == 125
-    job, epoch = user.job(), int(user.fetched()["model.txt"])
+    files = user.fetched()
+    job, epoch = user.job(), int(files.get("ciro-earlier/model.txt", files["model.txt"]))
     assert job["attempt"] == 1 and len(job["shares"]) == 1 and epoch >= 3
     for text in [
         "has lost its worker",
@@ -89,7 +90,8 @@ def test_files_that_the_store_cannot_take_come_from_the_worker(user, code):
 
 
 def test_a_fetch_says_that_it_waits_for_a_worker_that_is_off(user):
-    user.run("sh", "-c", "head -c 40000000 /dev/urandom >model")
+    user.run("--detach", "sh", "-c", "head -c 40000000 /dev/urandom >model")
+    until(lambda: user.job()["finished_at"])
     for worker in ("w1", "w2"):
         user.devnet("kill", worker)
     with user.started("fetch", user.name, "--into", user.home / "again") as fetch:

@@ -61,6 +61,7 @@ class CommonOptions(TypedDict, total=False):
     resumable: bool
     preemptible: bool
     run: Mapping[str, str]
+    confirms_fetch: bool
     ssh: str
     after: JobId | Sequence[JobId] | None
     allow_failed_parents: bool
