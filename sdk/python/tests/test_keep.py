@@ -1,6 +1,7 @@
 """The ways in which a run's only copy was lost, each with its right result. `test_keep_drawn` combines them."""
 
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -90,6 +91,37 @@ def test_an_error_in_the_middle_of_a_write_keeps_the_whole_version(lab, user):
     user("fetch", user.name)
     assert user.fetched() == {"model": "", "log": "new\n", "ciro-earlier/model": "early\n"}
     assert user.run("--from", user.name, "cat", "model", "log").stdout == "early\nnew\n"
+
+
+@long
+def test_a_crash_that_a_pipe_hides_keeps_the_whole_version_and_an_idle_helper_nothing_back(lab, user):
+    after_early_save(lab, user, "sleep 600 3>database & sh -c ': >model; kill -KILL $$' | cat; echo done >end")()
+    assert until_ended(user)["state"] == "completed"
+    assert "has shrunk" in user("fetch", user.name).stderr
+    assert user.fetched() == {"model": "", "database": "", "end": "done\n", "ciro-earlier/model": "early\n"}
+    assert user.run("--from", user.name, "cat", "end").stdout == "done\n"
+
+
+def test_fetched_files_keep_the_order_of_their_times_also_for_from_after_rm(user):
+    user.run("sh", "-c", "for n in 9 10 2; do echo >epoch$n; sleep 0.02; done; echo own >ciro-output.log")
+    first = user.name
+    assert [it.name for it in sorted(user.directory().glob("epoch*"), key=os.path.getmtime)][1:] == [
+        "epoch10",
+        "epoch2",
+    ]
+    assert user.fetched()["ciro-parent/project/ciro-output.log"] == "own\n"
+    user("rm", first)
+    assert user.run("--from", first, "sh", "-c", "ls -t epoch*").stdout.split() == ["epoch2", "epoch10", "epoch9"]
+
+
+@long
+def test_rm_refuses_a_run_whose_newest_files_have_come_after_the_fetch(lab, user):
+    go = after_early_save(lab, user, "echo final >model")
+    user("fetch", user.name)
+    go()
+    until_ended(user)
+    assert "your last fetch did not get" in user("rm", user.name, code=125).stderr
+    assert "your copy stays" not in user("rm", "--yes", user.name).stderr
 
 
 @long

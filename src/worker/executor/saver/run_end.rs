@@ -103,7 +103,8 @@ impl Saver<'_> {
         }
         let shrunk = || self.shrunk_files(&self.outputs.0);
         match exit {
-            RunExit::Succeeded => Some(BTreeSet::new()),
+            // A pipe into `tee` hides a crash.
+            RunExit::Succeeded => Some(shrunk()),
             RunExit::Failed(code) | RunExit::Stopped(code) if is_own_exit(code) => Some(shrunk()),
             RunExit::Stopped(code) if is_terminated(code) && self.has_looked_before_signal => {
                 Some(&shrunk() | &self.unfinished)

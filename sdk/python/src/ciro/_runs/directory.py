@@ -144,7 +144,7 @@ def _stamp(path: Path) -> list[int] | None:
     return [about.st_size, about.st_mtime_ns]
 
 
-def entries_in(directory: Path, job_id: str) -> list[tuple[str, Path]]:
+def entries_in(directory: Path, job_id: str, takes_newest: bool) -> list[tuple[str, Path]]:
     """The whole files in a run's directory, with their paths below `outputs`. Empty if it is not that run's."""
     record = record_in(directory)
     if record.get("job") != job_id:
@@ -157,5 +157,5 @@ def entries_in(directory: Path, job_id: str) -> list[tuple[str, Path]]:
             earlier[parts[1:]] = path
         elif not parts[0].startswith(OF_ATTEMPT):
             newest[parts] = path
-    whole = newest if record.get("is_whole", True) else newest | earlier
+    whole = newest if takes_newest or record.get("is_whole", True) else newest | earlier
     return [(name, path) for parts, path in sorted(whole.items()) if parts and (name := name_on_worker(parts))]

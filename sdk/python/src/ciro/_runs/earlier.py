@@ -9,7 +9,8 @@ from .. import _tree
 from .._errors import ApiError, CiroError
 from .._transport import Transport
 from .._uploads import Uploads
-from .archives import Archive, archives_of, downloaded, of_checkpoint, why_missing
+from . import ages
+from .archives import LAST, Archive, archives_of, downloaded, of_checkpoint, why_missing
 from .digests import cache_directory
 from .directory import entries_in, usual_directory
 from .follow import with_last_save
@@ -58,6 +59,8 @@ async def archive_of(transport: Transport, run: Run) -> Archive | None:
     if not run.has_ended:
         say(f"warning: {run.name} is still running, so this run gets the files of its last save")
     best = archives.newest_first[0]
+    if run.state == "completed" and best.version.stage == LAST:
+        return best
     if archives.earlier:
         say(f"the newest files of {run.name} may be half written, so this run gets those of its last whole save")
     elif not best.is_whole:
@@ -87,7 +90,7 @@ async def _stored(transport: Transport, archive: Archive) -> dict[str, Any]:
 
 
 async def _from_directory(transport: Transport, run: Run, directory: Path) -> dict[str, Any]:
-    entries = entries_in(directory, run.id)
+    entries = entries_in(directory, run.id, takes_newest=run.state == "completed")
     if not entries:
         detail = f"the files of {run.name} are gone from the cluster, and they are not in {directory}"
         raise CiroError(
@@ -97,4 +100,5 @@ async def _from_directory(transport: Transport, run: Run, directory: Path) -> di
     cache_directory().mkdir(parents=True, exist_ok=True)
     archive = tempfile.TemporaryFile(dir=cache_directory())
     _tree.pack(entries, archive)
+    archive.write(ages.encode(entries))
     return await Uploads(transport).upload_file(archive)

@@ -63,7 +63,8 @@ def outcome_of(run: Run) -> Outcome:
     if code in _LOST or code == "worker_stopping":
         phrase = "has lost its worker" if code in _LOST else "was stopped by its worker's owner"
         return Outcome("worker lost" if code in _LOST else "worker stopped", phrase, FAILED, _resumable_hint(run))
-    detail = (run.job["error"] or {}).get("detail", "").strip().splitlines() or [""]
+    lines = (run.job["error"] or {}).get("detail", "").strip().splitlines()
+    detail = [line for line in lines if not line.startswith("the job is not resumable")] or [""]
     return Outcome(f"failed ({code})", f"has failed ({code}: {detail[-1][:300]})", FAILED)
 
 
@@ -106,7 +107,7 @@ async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool
     for note in [*((fetched and fetched.notes) or []), *losses]:
         say(f"warning: {note}")
     if fetched and fetched.lacks_saved_files and run.awaits_fetch():
-        say(f"The run stays unfetched. `ciro rm {run.name}` gives the missing files up.")
+        say(f"The run stays unfetched. `ciro rm --yes {run.name}` gives the missing files up.")
     if fetched and (advice := _on_missing_module(fetched.directory / LOG) if run.exit_code() else ""):
         say(advice)
     if fetched and run.has_ended and run.exit_code() is None:
@@ -156,7 +157,9 @@ def _tell_files(fetched: Fetched, run: Run) -> None:
         say(f"{EARLIER}/ has the versions of its last whole save: {some(sorted(earlier))}")
     for top in sorted(_tops(name for name in fetched.sizes if name.startswith(OF_ATTEMPT))):
         say(f"{top} has the files of that attempt, which no later one has continued")
-    if fetched.notes is None and fetched.version.stage == PERIODIC:
+    if not run.has_ended and fetched.version.stage == LAST:
+        say(f"warning: these are the files of attempt {fetched.version.attempt}, and the run has not ended")
+    elif fetched.notes is None and fetched.version.stage == PERIODIC:
         say(f"warning: {_age_of_save(run, fetched)}")
 
 

@@ -72,16 +72,26 @@ async def _fetch_best(transport: Transport, run: Run, archives: Archives, direct
         except ApiError as error:
             if not why_missing(error):
                 raise
+            if error.status == 404:
+                await _check_client(transport, run)
             now = await read(transport, run.id)
             if any(now.job.get(field) != run.job.get(field) for field in ("saved", "last_saves")):
                 raise _Moved(now) from None
             loss, is_missed = loss or f"its newest files {why_missing(error)}", True
     if not loss and not archives.newest_first:
         return None
-    fetched = _fetched_before(directory, run, "has nothing to fetch", loss)
+    is_away = "cannot be read now" in loss
+    what = "keeps its files on its worker: fetch it again when that is online" if is_away else "has nothing to fetch"
+    fetched = _fetched_before(directory, run, what, loss)
     newest = archives.newest_first[0].version if archives.newest_first else fetched.version
     is_behind = fetched.version < newest or (bool(archives.loss) and fetched.version.stage != LAST)
     return fetched._replace(losses=[loss, *fetched.losses], lacks_saved_files=is_missed) if is_behind else fetched
+
+
+async def _check_client(transport: Transport, run: Run) -> None:
+    """An administrator sees every run, but only its client has its files."""
+    if (owner := run.job.get("client")) and owner != (await transport.call("GET", "/access/me"))["client"]:
+        raise CiroError("not_yours", f"only {owner} can fetch them", "Use a token of that client.")
 
 
 def _version_in(directory: Path, run: Run) -> Version:

@@ -16,6 +16,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO
 
 from .._errors import CiroError
+from . import ages
 from .on_worker._ciro_run.names import some
 from .on_worker._ciro_run.plan import END, HOME, LEFT_OUT, LOG, PROJECT, is_private
 
@@ -44,6 +45,9 @@ class Draft:
                     self._add(tar, entry)
         except tarfile.TarError as error:
             raise CiroError("bad_archive", f"the worker's archive is damaged: {error}") from None
+        for name, modified_ns in ages.times_in(file):
+            if (local := _local_name(tuple(name.split("/"))) or "") in self.sizes:
+                os.utime(self.root / local, ns=(modified_ns, modified_ns))
 
     def _add(self, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
         parts = PurePosixPath(entry.name).parts

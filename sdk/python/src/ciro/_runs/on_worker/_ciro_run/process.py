@@ -80,7 +80,8 @@ def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str) -> 
         os.close(log)
     was_killed = ended.exit_code in _SIGNAL_CODES and group.interrupted_at is None
     is_writing = any(programs.is_writing(process, os.path.realpath(outputs)) for process in group.own())
-    if not (was_killed or is_writing or group.has_stopped_work):
+    # After a success, that can only be an idle helper, such as one with its database.
+    if not (was_killed or (is_writing and ended.exit_code) or group.has_stopped_work):
         with contextlib.suppress(OSError):
             os.unlink(mark)
     return ended
