@@ -97,7 +97,7 @@ make_archive() {
   local name
   name=ciro-coordinator-$2-$(uname -m)-linux
   cp -r "$1/usr" "$1/$name"
-  cp -r "$ROOT/deploy/systemd" "$ROOT"/deploy/{podman,polkit,etc} "$1/$name/share/doc/ciro-coordinator"
+  cp -r "$ROOT/deploy/systemd" "$ROOT"/deploy/{podman,polkit,apparmor,etc} "$1/$name/share/doc/ciro-coordinator"
   chmod -R u=rwX,go=rX "$1/$name"
   tar --create --gzip --owner 0 --group 0 --sort name --file "$3/$name.tar.gz" -C "$1" "$name"
   checksum "$3/$name.tar.gz"
@@ -112,6 +112,7 @@ make_deb() {
   cp -r "$1/usr" "$tree"
   install -D -t "$tree/usr/sbin" "$ROOT/deploy/podman/ciro-worker-podman"
   install -D -t "$tree/usr/share/polkit-1/rules.d" "$ROOT/deploy/polkit/ciro-worker.rules"
+  install -D -m 644 -t "$tree/usr/share/ciro-coordinator/apparmor" "$ROOT/deploy/apparmor/ciro-worker"
   cp -r "$ROOT/deploy/etc" "$tree/etc/ciro-coordinator"
   cp -r "$ROOT/deploy/systemd" "$tree/lib/systemd/system"
   cp -r "$ROOT/deploy/debian" "$tree/DEBIAN"

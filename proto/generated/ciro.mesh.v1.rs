@@ -812,6 +812,18 @@ pub struct Assignment {
     /// the job's client may enter it, if the owner allows that for its type
     #[prost(bool, tag = "38")]
     pub permits_ssh: bool,
+    /// of a run: the name of its directory on the client's machine
+    #[prost(string, tag = "39")]
+    pub project: ::prost::alloc::string::String,
+    /// the job gets the cache of its client, if it has one
+    #[prost(bool, tag = "40")]
+    pub may_use_cache: bool,
+    /// an empty cache takes the place of that one
+    #[prost(bool, tag = "41")]
+    pub fresh_cache: bool,
+    /// the worker must offer each of them, or one above it
+    #[prost(string, repeated, tag = "42")]
+    pub needed_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The header of a pipe that a coordinator opens to the SSH server of an attempt.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -66,7 +66,6 @@ wrong_steps_name_their_fix() {
     fails_with pc-1 'https://PEER_ID@server.example:8080' "ciro-coordinator login https://server.example:8080 <<<$token" &&
     fails_with pc-1 'api.bind' "ciro-coordinator --patience 1 login https://pc-2:8080 <<<$token" &&
     fails_with pc-1 'already used' "XDG_CONFIG_HOME=/tmp/other ciro-coordinator login $1" &&
-    fails_with pc-1 'it can read the token' "ciro-worker join $1 --run-here --yes" &&
     as_person pc-2 "$(as_person server.example "grep -o 'ciro-coordinator login .*' said") <<<$token"
 }
 

@@ -106,7 +106,7 @@ step_smoke() { at_a_time 2 && own_tests; }
 
 # Scenarios start a real Kafka and a real PostgreSQL: they are fetched here, where one sees it.
 step_scenarios() {
-  need_tools strace script:bsdutils openssl
+  need_tools strace script:bsdutils openssl bwrap:bubblewrap slirp4netns
   at_a_time 2
   scripts/kafka.sh fetch && scripts/postgres.sh fetch && own_tests
 }

@@ -67,8 +67,9 @@ pub const KEEPS_FAILING: &str = "keeps_failing";
 pub const APPRAISE: &str = "appraise";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 11] = [
+pub const FEATURES: [&str; 12] = [
     "logs",
+    ciro_domain::jobs::sandbox::FEATURE,
     APPRAISE,
     ciro_domain::jobs::resources::FEATURE,
     ciro_domain::files::TREES,

@@ -3,7 +3,7 @@
 //! Invariants
 //!
 //! * Nothing outside the directory is read or looked up. A link that stays inside becomes a copy of its target.
-//! * Of too many entries, the [`largest`] are kept.
+//! * Of too many entries, the temporary files go first, and then the [`largest`] are kept.
 //! * Copies get only the room that all other entries leave.
 //! * If anything is left out that is not [`Omitted`], the archive has a file that names it: [`NOTICE`].
 //! * Equal trees give equal archives, wherever they lie.
@@ -18,7 +18,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Component, Path, PathBuf};
 
 use self::omitted::Filter;
-pub use self::omitted::Omitted;
+pub use self::omitted::{Omitted, PROJECT, TEMPORARY, Temporary};
 use super::archive::{self, Content, ENTRIES_MAX, Entries, Error, PATH_MAX, at};
 
 pub const NOTICE: &str = "ciro-left-out.txt";
@@ -36,6 +36,8 @@ const STEPS_MAX: usize = 256;
 const LACKING_MAX: usize = 16;
 
 const TOO_LARGE: &str = "the result would be too large";
+const DROPPED: &str =
+    "the files of /tmp and /var/tmp were dropped, because the others would not have fitted beside them";
 const TOO_MANY: &str = "there are too many files, so the largest were kept";
 
 /// One entry is kept for the notice.
@@ -135,12 +137,22 @@ impl Outputs<'_> {
     }
 
     fn walk(&self) -> Result<Tree, Error> {
-        let filter = Filter::new(self.omitted, self.root);
-        if let Some(tree) = self.walk_through(&filter, None)? {
+        let mut filter = Filter::new(self.omitted, self.root);
+        let mut tree = self.walk_through(&filter, None)?;
+        if tree.is_none() && filter.temporary == Temporary::Kept && self.has_temporary_files() {
+            filter.temporary = Temporary::Dropped;
+            tree = self.walk_through(&filter, None)?;
+        }
+        if let Some(tree) = tree {
             return Ok(tree);
         }
         let chosen = largest::choose(self.root, &filter, NAMES_MAX);
         self.walk_through(&filter, Some(chosen))?.ok_or(Error::TooMany)
+    }
+
+    fn has_temporary_files(&self) -> bool {
+        let directories = fs::read_dir(self.root.join(TEMPORARY)).into_iter().flatten().flatten();
+        directories.filter_map(|it| fs::read_dir(it.path()).ok()).any(|mut entries| entries.next().is_some())
     }
 
     /// `None` if there are too many entries.
@@ -156,6 +168,9 @@ impl Outputs<'_> {
             seen: 0,
             bytes: RESERVED_BYTES,
         };
+        if filter.temporary == Temporary::Dropped {
+            walk.leave_out(Path::new("/tmp"), DROPPED);
+        }
         while let Some(turn) = walk.turns.pop_first().filter(|_| !walk.has_too_many) {
             let done = if turn.is_link { walk.copy(&turn) } else { walk.list(&turn) };
             walk.unless_unreadable(&turn.name, done).map_err(at(&turn.name))?;
@@ -182,6 +197,9 @@ impl Outputs<'_> {
             rest = parts.as_path().to_owned();
             if self.seen_as.starts_with(&reached) {
                 continue;
+            }
+            if self.omitted.second_name.as_ref().is_some_and(|name| reached == self.seen_as.join(name)) {
+                reached.set_file_name(PROJECT);
             }
             let Ok(below) = reached.strip_prefix(self.seen_as) else { return Some(reached.join(rest)) };
             let path = self.root.join(below);

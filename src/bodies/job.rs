@@ -11,6 +11,7 @@ use ciro_domain::state::archive::Archived;
 use ciro_domain::{JobState, State};
 use ciro_submission::RunDto;
 use ciro_submission::escalation::EscalationBody;
+use ciro_submission::sandbox::SandboxDto;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -195,6 +196,9 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub ssh: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub sandbox: Option<SandboxDto>,
     /// For a run that has ended: when the cluster removes its files. Absent if they are in the job itself, gone,
     /// or stay until they are fetched.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -374,6 +378,7 @@ impl JobBody {
             resumable: (!spec.is_resumable()).then_some(false),
             preemptible: spec.is_preemptible().then_some(true),
             run: spec.run_labels().map(RunDto::of),
+            sandbox: spec.sandbox().map(SandboxDto::of),
             ssh: spec.ssh().map(ciro_domain::jobs::ssh::Ssh::as_str).map(str::to_owned),
             keep_warm_secs: spec.keep_warm_secs(),
             model: spec.model().map(|request| request.name.clone()),

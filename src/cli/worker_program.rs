@@ -33,7 +33,6 @@ use clap::{CommandFactory, Parser};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::client_code::refuse_login as refuse_login_beside_client_code;
 pub(crate) use self::moving::move_all as move_workers;
 use super::error::Failure;
 use crate::node::offline::{completion_script, write_manual};
@@ -75,7 +74,7 @@ pub fn main() -> ExitCode {
         Some(Command::RunLimited(args)) => {
             let (code, reason) = programs::rlimits::become_command(args);
             // If standard error is closed, the message is lost.
-            let _ = writeln!(std::io::stderr(), "{reason}");
+            let _ = reason.map(|reason| writeln!(std::io::stderr(), "{reason}"));
             return code;
         }
         None => start(&args),

@@ -25,4 +25,5 @@ pub mod replaced;
 pub mod resources;
 pub mod retry_delay;
 pub mod run;
+pub mod sandbox;
 pub mod ssh;

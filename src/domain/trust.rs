@@ -67,6 +67,8 @@ pub struct Standing {
     pub is_in_closed_cluster: bool,
     /// The cluster follows [`Rule::AnyVariable`](crate::basics::feature_level::Rule::AnyVariable).
     pub may_take_any_variable: bool,
+    /// It follows [`Rule::SandboxedCode`](crate::basics::feature_level::Rule::SandboxedCode).
+    pub needs_sandbox: bool,
 }
 
 /// The workers that a client allows for a job. All three conditions must hold.

@@ -249,6 +249,10 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         may_repeat: job.may_wait(),
         is_run: job.spec.is_run(),
         permits_ssh: job.spec.ssh().is_some(),
+        project: job.spec.run_labels().map(|labels| labels.project.clone()).unwrap_or_default(),
+        may_use_cache: job.spec.may_use_cache(),
+        fresh_cache: job.spec.sandbox().is_some_and(|needs| needs.fresh_cache),
+        needed_directories: job.spec.sandbox().map(|needs| needs.directories.to_vec()).unwrap_or_default(),
         model: job.spec.model().map(|request| request.name.clone()).unwrap_or_default(),
         model_path: job.spec.model().map_or("", |request| request.path.as_str()).to_owned(),
 

@@ -82,12 +82,12 @@ impl Server {
 
     fn carry_out(&mut self, kind: u8, request: &mut Request<'_>) -> io::Result<Reply> {
         match kind {
-            OPEN => self.open(request.path()?, request.number()?, &Changes::read(request)?),
+            OPEN => self.open(&found(request.path()?), request.number()?, &Changes::read(request)?),
             CLOSE => self.close(request.handle()?),
             READ => read(self.file(request)?, request.long()?, request.number()?),
             WRITE => write(self.file(request)?, request.long()?, request.bytes()?),
-            LSTAT => Ok(attributes::reply(&request.path()?.symlink_metadata()?)),
-            STAT => Ok(attributes::reply(&request.path()?.metadata()?)),
+            LSTAT => Ok(attributes::reply(&found(request.path()?).symlink_metadata()?)),
+            STAT => Ok(attributes::reply(&found(request.path()?).metadata()?)),
             FSTAT => Ok(attributes::reply(&self.file(request)?.metadata()?)),
             SETSTAT => change(request.path()?, request),
             FSETSTAT => change(&attributes::path_of(self.file(request)?), request),
@@ -203,6 +203,15 @@ fn rename_to_new(old: &Path, new: &Path) -> io::Result<Reply> {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
     fs::rename(old, new).map(Reply::done)
+}
+
+/// Editors upload their servers to a relative path such as `.zed_server/…`, and mean the home. A session starts in the
+/// project, so the home counts where only it has such a hidden directory.
+fn found(path: &Path) -> PathBuf {
+    let top = path.iter().next().filter(|top| top.as_encoded_bytes().starts_with(b".") && *top != path);
+    let home = std::env::var_os("HOME").map(PathBuf::from);
+    let has_it_alone = |home: &PathBuf| top.is_some_and(|top| !Path::new(top).exists() && home.join(top).is_dir());
+    home.filter(has_it_alone).unwrap_or_default().join(path)
 }
 
 /// The last part need not exist: `scp -r` asks for the directory that it will make.

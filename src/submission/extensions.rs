@@ -22,6 +22,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
     let secrets = submission.secrets.as_ref().filter(|all| !all.is_empty()).map(files::secret_names);
     let saving = super::checkpoints::extensions(submission)?;
     let ssh = submission.ssh.as_ref().map(super::ssh::SshDto::checked);
+    let sandbox = submission.sandbox.as_ref().map(super::sandbox::SandboxDto::checked);
     let metered =
         (submission.metered == Some(true) || !saving.is_empty() || ssh.is_some()).then_some(Ok(JobExtension::Metered));
     let is_exit_final = submission.retry.as_ref().is_some_and(|retry| retry.exit_is_final == Some(true));
@@ -37,7 +38,7 @@ pub(super) fn of(submission: &Submission) -> Result<Box<[JobExtension]>, FieldEr
         Ok(JobExtension::KeepWarmSecs(small(secs)))
     });
 
-    let simple = [name, grace, attachments, env, secrets, metered, exit, factor, warm, map, size, stages, ssh]
+    let simple = [name, grace, attachments, env, secrets, metered, exit, factor, warm, map, size, stages, ssh, sandbox]
         .into_iter()
         .flatten();
     let others = resources::extensions(submission)?.into_iter().chain(parents::extensions(submission)?);

@@ -29,6 +29,7 @@ pub mod record;
 mod rejected;
 mod requirements;
 mod resources;
+pub mod sandbox;
 mod serialized;
 pub mod settlement;
 pub mod spec_file;
@@ -211,6 +212,8 @@ pub struct Submission {
     /// The files of the run stay until POST /jobs/{id}/fetched confirms them. This has no effect without a token.
     pub confirms_fetch: Option<bool>,
     pub ssh: Option<ssh::SshDto>,
+    #[serde(default, deserialize_with = "decode::object")]
+    pub sandbox: Option<sandbox::SandboxDto>,
     /// Uploaded files that the job only reads. A name such as `model/part-1.bin` adds a file to the archive `model`.
     #[schema(max_items = 512)]
     pub shared: Option<Vec<AttachmentDto>>,

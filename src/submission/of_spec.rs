@@ -135,6 +135,7 @@ impl Submission {
             E::Run(labels) => self.run = Some(super::RunDto::of(labels)),
             // Whoever submits the job again has promised nothing.
             E::ConfirmsFetch | E::LastSaves(_) | E::FilesReleased(_) => {}
+            E::Sandbox(needs) => self.sandbox = Some(super::sandbox::SandboxDto::of(needs)),
             E::NotResumable => self.resumable = Some(false),
             E::Preemptible => self.preemptible = Some(true),
             E::Ssh(ssh) => self.ssh = Some(super::ssh::SshDto::of(*ssh)),

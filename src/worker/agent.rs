@@ -7,6 +7,7 @@ mod availability;
 mod bidding;
 mod coordinator_gossip;
 mod coordinator_requests;
+mod own_view;
 mod pay;
 mod preemption;
 mod room;
@@ -76,6 +77,7 @@ pub(super) struct Parts {
     pub gauge: Gauge,
     pub disk: Arc<Disk>,
     pub gpus: watch::Receiver<Gpus>,
+    pub lab_directories: crate::machine::lab_directories::LabDirectories,
     pub register: watch::Sender<Register>,
     pub monitor: Arc<Monitor>,
     pub tasks: Tasks,
@@ -348,6 +350,7 @@ impl Agent {
         self.redial(now);
         self.offer_new_cards();
         self.declare_image_gpus();
+        self.declare_directories();
         self.declare_models();
         self.follow_currency();
         if self.heartbeat_timer.is_due(now) {

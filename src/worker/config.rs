@@ -83,6 +83,7 @@ pub struct Worker {
     /// 0: no process is kept.
     pub max_keep_warm_secs: u64,
     pub keep_warm_gpus: bool,
+    pub offer_dirs: Vec<String>,
 }
 
 impl Default for Worker {
@@ -103,6 +104,7 @@ impl Default for Worker {
             keep_awake: false,
             max_keep_warm_secs: 0,
             keep_warm_gpus: false,
+            offer_dirs: vec![],
         }
     }
 }
@@ -299,7 +301,7 @@ pub struct Job {
     pub checkpoints: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keep_warm: bool,
-    /// The command has no sandbox and runs what clients send, so it takes only jobs of known clients.
+    /// The command runs what clients send. So it gets a sandbox, and takes only jobs of known clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub runs_client_code: bool,
     /// Clients may enter their running jobs of this type.
@@ -342,6 +344,8 @@ pub enum Builtin {
 #[derive(Debug)]
 pub struct Layered {
     pub file: File,
+    /// Of the file, if there is one.
+    pub path: Option<PathBuf>,
     origins: BTreeMap<String, String>,
     base: String,
 }
@@ -372,7 +376,7 @@ impl Layered {
         };
         let (_, table) = text_input::parse_toml(&bytes)
             .map_err(|error| Error::Syntax { origin: format!("{base}:{}", error.line), detail: error.detail })?;
-        Self::merge(base, table, environment, flags)
+        Ok(Self { path: path.map(Path::to_owned), ..Self::merge(base, table, environment, flags)? })
     }
 
     /// As [`Self::read`], with the content of a file that errors call `base`.
@@ -401,7 +405,7 @@ impl Layered {
         }
         let parsed: Result<File, _> = serde_path_to_error::deserialize(typed(&model, "", Value::Table(table)));
         match parsed {
-            Ok(file) => Ok(Self { file, origins, base }),
+            Ok(file) => Ok(Self { file, path: None, origins, base }),
             Err(error) => {
                 let (key, detail) = (error.path().to_string(), in_words(error.inner().message()));
                 let origin = origin_of(&origins, &base, &key, &detail);

@@ -20,8 +20,10 @@ mod failure;
 mod http;
 mod job_processes;
 mod last_save;
+mod launch;
 mod orphans;
 mod output;
+mod own_view;
 mod pausable;
 mod pipes;
 mod process;
@@ -30,6 +32,8 @@ mod program;
 mod progress;
 mod requested_save;
 mod run_result;
+mod sandbox;
+mod sandbox_trial;
 mod saver;
 mod secrets;
 mod shared_tree;
@@ -43,18 +47,22 @@ mod workspace;
 pub(crate) use container::tree_bytes;
 pub use container::{ContainerType, Engine, EngineSettings, FIRST_PROBE, Images, session_directory};
 pub use entrance::{Entrance, SshServer};
+pub(crate) use environment::PATH;
 pub use extras::{ClientVariables, Extras};
 pub use failure::{Failure, FailureScope};
 pub use http::{ModelRules, Offer, Served, Server};
 pub use last_save::{End, LastSave, Record};
 pub use output::OutputPolicy;
-pub use program::Program;
+pub use own_view::OwnView;
+pub use program::{Program, Sandboxed};
 pub use requested_save::{RequestedSave, SaveState};
+pub use sandbox::Sandboxes;
+pub(crate) use sandbox::is_of_system;
 pub(crate) use saver::NO_ROOM as NO_ROOM_FOR_COPY;
 pub use saver::{Checkpoint, CopyRoom, Destination, Ended, Occasion, Outcome, Saved};
 pub use shared_tree::SharedTree;
 pub use warm::{KeepWarm, KeptProcesses, WarmLimits};
-pub use wasm::Sandbox;
+pub use wasm::WasmLimits;
 pub(crate) use workspace::remove as remove_tree;
 pub use workspace::{Workspace, work_directory};
 
@@ -165,7 +173,7 @@ pub enum Action {
     Digest,
     Command(Program),
     /// Runs a WebAssembly module from the payload.
-    Wasm(Sandbox),
+    Wasm(WasmLimits),
     /// Posts the payload to an HTTP server of the operator.
     Http(Server),
     /// Runs the image that the job names.
@@ -182,6 +190,10 @@ impl Action {
         if let Self::Container(container) = self { Some(container) } else { None }
     }
 
+    pub fn sandboxed(&self) -> Option<&Sandboxed> {
+        if let Self::Command(program) = self { program.sandbox.as_ref() } else { None }
+    }
+
     /// The images that clients may name.
     pub fn images(&self) -> &[String] {
         if let Self::Container(container) = self { &container.images } else { &[] }
@@ -191,7 +203,7 @@ impl Action {
 /// Actions that run in a process and a directory of their own.
 enum Process<'a> {
     Command(&'a Program),
-    Module(&'a Sandbox),
+    Module(&'a WasmLimits),
     Container(&'a ContainerType),
 }
 
@@ -276,10 +288,14 @@ impl Executor {
             && !work.extras.container.as_ref().is_some_and(|container| container.outputs)
     }
 
-    /// Starts to probe the container engine and the servers of job types.
+    /// Starts to probe the container engine, the sandbox and the servers of job types.
     pub fn watch_readiness(&self, tasks: &Tasks, gpus: &tokio::sync::watch::Receiver<crate::machine::gpu::Gpus>) {
         if let Some(container) = self.any_container_type() {
             tasks.spawn_until_stopped("container engine", Arc::clone(&container.engine).watch(gpus.clone()));
+        }
+        if let Some(Sandboxed { sandboxes, .. }) = self.job_type_configs.values().find_map(|it| it.action.sandboxed()) {
+            let workspace = self.workspace.root().to_owned();
+            tasks.spawn_until_stopped("sandbox", Arc::clone(sandboxes).try_until_ready(workspace));
         }
         for (kind, job_type_config) in &self.job_type_configs {
             if let Action::Http(server) = &job_type_config.action {
@@ -288,12 +304,12 @@ impl Executor {
         }
     }
 
-    /// Why the type's server or engine is not ready. `None` if it is, or the type has neither.
+    /// Why the type's server, engine or sandbox is not ready. `None` if it is, or the type has none of them.
     pub fn why_not_ready(&self, kind: &str) -> Option<String> {
         match self.action(kind)? {
             Action::Http(server) => server.why_not_ready(),
             Action::Container(container) => container.engine.why_not_ready(),
-            _ => None,
+            action => action.sandboxed()?.why_not_ready(),
         }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod awake;
 pub(crate) mod cgroup;
 pub mod gpu;
+pub mod lab_directories;
 pub mod resource_pool;
 pub mod share;
 

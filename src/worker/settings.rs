@@ -7,6 +7,7 @@ mod gpus;
 mod limits;
 mod owner;
 mod reload;
+mod sandbox;
 mod servers;
 mod ssh;
 mod terms;
@@ -16,6 +17,7 @@ pub mod transfer_settings;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::text_input::{bare, spellings};
@@ -33,7 +35,7 @@ use self::client_inputs::{client_code, extensions};
 pub use self::commands::PATH as COMMAND_PATH;
 use self::transfer_settings::{TransferSettings, USUAL_MAX};
 use super::config::{self, Builtin, Layered, LogFormat, range};
-use super::executor::{Action, JobTypeConfig, Sandbox};
+use super::executor::{Action, JobTypeConfig, Sandboxes, WasmLimits};
 use super::machine;
 use crate::bids::bid_hook::Rule;
 use crate::bids::bidder::JobTypeTerms;
@@ -72,6 +74,9 @@ pub struct Settings {
     pub price_list: PriceList,
     pub owner: owner::OwnerSettings,
     pub job_type_configs: BTreeMap<String, JobTypeConfig>,
+    /// The directories that jobs with their own view see, and the files that they must not see.
+    pub offered_directories: Vec<String>,
+    pub own_files: Vec<PathBuf>,
     /// The operator's command that filters bids.
     pub bid_rule: Option<Rule>,
     pub transfers: TransferSettings,
@@ -148,6 +153,8 @@ impl Settings {
             price_list,
             owner: owner::check(layered)?,
             job_type_configs,
+            offered_directories: sandbox::offered_directories(layered)?,
+            own_files: sandbox::own_files(layered),
             bid_rule,
             transfers,
             heartbeat: Duration::from_millis(file.worker.heartbeat_ms),
@@ -332,19 +339,20 @@ fn jobs(layered: &Layered) -> Result<Jobs, config::Error> {
         return Err(layered.refuse(format!("price.by_type.{kind}"), "there is no section [jobs.TYPE] for this type"));
     }
     // Checked even if no type runs modules, so that errors show at the start. All types share it.
-    let sandbox = sandbox(layered)?;
+    let wasm = wasm_limits(layered)?;
     let engine = containers::engine(layered)?;
+    let sandboxes = Arc::new(Sandboxes::new(sandbox::own_files(layered)));
     let refused_clients = terms::refused_clients(layered)?;
     let mut terms = BTreeMap::new();
     let mut job_type_configs = BTreeMap::new();
     for (kind, job) in &file.jobs {
         check_type(layered, kind)?;
-        let job_type_config = job_type_config(layered, kind, job, &sandbox, engine.as_ref())?;
+        let job_type_config = job_type_config(layered, kind, job, &wasm, &sandboxes, engine.as_ref())?;
         let max_run_secs = job.max_run_secs.unwrap_or(file.limits.max_run_secs);
         range(layered, &format!("jobs.{kind}.max_run_secs"), max_run_secs.into(), 1..=TIMEOUT_MAX_SECS.into())?;
         let rates = Rates { is_of_server: job.server.is_some(), ..terms::rates(layered, &refused_clients)? };
         let (max_input_bytes, loads_input) = (job_type_config.max_input_bytes, job_type_config.action.loads_input());
-        let modules = matches!(job_type_config.action, Action::Wasm(_)).then(|| sandbox.modules.clone());
+        let modules = matches!(job_type_config.action, Action::Wasm(_)).then(|| wasm.modules.clone());
         let images = job_type_config.action.images().to_vec();
         let of_type =
             JobTypeTerms { rates, max_input_bytes, loads_input, max_run_secs, modules, images, ..Default::default() };
@@ -358,7 +366,8 @@ fn job_type_config(
     layered: &Layered,
     kind: &str,
     job: &config::Job,
-    sandbox: &Sandbox,
+    wasm: &WasmLimits,
+    sandboxes: &Arc<Sandboxes>,
     engine: Option<&containers::SharedEngine>,
 ) -> Result<JobTypeConfig, config::Error> {
     let limits = &layered.file.limits;
@@ -374,10 +383,10 @@ fn job_type_config(
     let action = match (job.builtin, server, job.command.split_first(), engine.filter(|_| !job.images.is_empty())) {
         (Some(Builtin::Noop), None, None, None) => Action::Noop,
         (Some(Builtin::Digest), None, None, None) => Action::Digest,
-        (Some(Builtin::Wasm), None, None, None) => Action::Wasm(sandbox.clone()),
+        (Some(Builtin::Wasm), None, None, None) => Action::Wasm(wasm.clone()),
         (None, Some(server), None, None) => Action::Http(server),
         (None, None, Some((name, arguments)), None) => {
-            Action::Command(commands::program(layered, kind, job, name, arguments)?)
+            Action::Command(commands::program(layered, kind, job, name, arguments, sandboxes)?)
         }
         (None, None, None, Some(engine)) => Action::Container(containers::job_type(layered, kind, job, engine)?),
         _ => {
@@ -388,12 +397,12 @@ fn job_type_config(
     Ok(JobTypeConfig { action, max_input_bytes, max_output_bytes, max_stored_output_bytes })
 }
 
-fn sandbox(layered: &Layered) -> Result<Sandbox, config::Error> {
+fn wasm_limits(layered: &Layered) -> Result<WasmLimits, config::Error> {
     let file = &layered.file;
     range(layered, "wasm.max_memory_mb", file.wasm.max_memory_mb, 1..=4_096)?;
     range(layered, "wasm.max_fuel", file.wasm.max_fuel, 1..=i64::MAX.unsigned_abs())?;
     range(layered, "wasm.cache_mb", file.wasm.cache_mb, 0..=1_048_576)?;
-    Ok(Sandbox {
+    Ok(WasmLimits {
         runner: wasm::runner().to_owned(),
         memory_bytes: file.wasm.max_memory_mb << 20,
         fuel: file.wasm.max_fuel,

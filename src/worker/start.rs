@@ -36,6 +36,7 @@ use crate::files::checkpoints::Checkpoints;
 use crate::files::disk::{self, Cleaner};
 use crate::files::stored_files::StoredFiles;
 use crate::files::stores::{Stores, open_stores};
+use crate::machine::lab_directories::LabDirectories;
 use crate::machine::share::Share;
 use crate::machine::{cgroup, gpu};
 use crate::owner::control;
@@ -271,7 +272,7 @@ pub(super) async fn lock(directory: &Path) -> Result<Flock<File>, Error> {
 
 /// A worker removes what it finds in its own directories. So they must be empty before its first start.
 fn refuse_foreign_files(directory: &Path) -> Result<(), Error> {
-    let own = ["work", "inputs", "outputs", "shared", "modules", "checkpoints", "logs", "outbox"];
+    let own = ["work", "inputs", "outputs", "shared", "modules", "checkpoints", "logs", "outbox", "caches"];
     let has_entries = |path: &PathBuf| path.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     own.map(|name| directory.join(name))
         .into_iter()
@@ -346,8 +347,8 @@ impl Resources {
         let Self {
             identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge, gpus, ..
         } = self;
-        let (has, is_simulated) = (&settings.capabilities, worker_file.is_none());
-        info!(worker = %identity.id(), types = ?has.job_types, slots = has.max_parallel_jobs, gpus = has.gpu_count, "started");
+        let is_simulated = worker_file.is_none();
+        log_start(identity.id(), &settings);
         let register = watch::Sender::new(register(&settings));
         let coordinator_client =
             CoordinatorClient { mesh: mesh.clone(), coordinators: coordinators.clone(), tasks: tasks.clone() };
@@ -373,9 +374,7 @@ impl Resources {
         let Stores { inputs, output_policy, logs, checkpoints, shared_files, disk } = stores;
         let cleaner = Cleaner { disk: Arc::clone(&disk), client: coordinator_client.clone(), outbox: outbox.clone() };
         let output_server = OutputServer::new(output_policy.blobs.clone(), checkpoints.clone(), logs.clone());
-        let executor = Executor::new(settings.job_type_configs.clone(), workspace)
-            .with_output_policy(output_policy.clone())
-            .with_warm_limits(settings.warm_limits());
+        let executor = executor_of(&settings, workspace).with_output_policy(output_policy.clone());
         executor.watch_readiness(tasks, &gpus);
         let attempt_runner = Arc::new(AttemptRunner {
             slots,
@@ -410,12 +409,21 @@ impl Resources {
             gauge,
             disk,
             gpus,
+            lab_directories: LabDirectories::watch(&settings.offered_directories, &settings.own_files),
             register,
             tasks: tasks.clone(),
         };
         let (leave, grace, agent) = (settings.leave, settings.shutdown_grace, Agent::new(settings, parts));
         RunningWorker { agent, agent_inputs, coordinator_client, registration: registered, leave, grace }
     }
+}
+
+fn log_start(worker: WorkerId, Settings { capabilities: has, .. }: &Settings) {
+    info!(%worker, types = ?has.job_types, slots = has.max_parallel_jobs, gpus = has.gpu_count, "started");
+}
+
+fn executor_of(settings: &Settings, workspace: Workspace) -> Executor {
+    Executor::new(settings.job_type_configs.clone(), workspace).with_warm_limits(settings.warm_limits())
 }
 
 /// Recovers the state of an earlier process: undelivered reports, and attempts that it did not finish.

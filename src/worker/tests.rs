@@ -60,6 +60,7 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
     let program = Program {
         has_checkpoints: false,
         keeps_warm: false,
+        sandbox: None,
         path: PathBuf::from("/bin/sh"),
         arguments: vec![],
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),

@@ -63,6 +63,17 @@ impl Person {
         command
     }
 
+    /// In a mount namespace whose `/dev/net/tun` has this mode. Test machines often close it to ordinary users.
+    fn owner_with_tun(&self, mode: &str, args: &[&str]) -> Command {
+        let script = format!(
+            "mount -t tmpfs none /dev/net && mknod -m {mode} /dev/net/tun c 10 200 && \
+             exec setpriv --reuid {NOBODY} --regid {NOBODY} --clear-groups \"$@\""
+        );
+        let mut command = self.command("unshare".into(), &["--mount", "sh", "-c", &script, "sh"]);
+        command.arg(&self.worker).args(args).arg("--data-dir").arg(self.home.path().join("data"));
+        command
+    }
+
     fn has_no_worker_and_no_login(&self) -> bool {
         [".config/ciro", "data", ".config/ciro-coordinator/login"].iter().all(|it| !self.home.path().join(it).exists())
     }
@@ -252,7 +263,7 @@ async fn a_line_that_does_not_work_says_why_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shell_without_a_sandbox_needs_a_confirmation_a_harmless_account_and_a_closed_cluster() {
+async fn a_shell_needs_a_sandbox_an_ordinary_account_and_a_closed_cluster() {
     let (cluster, client) = (Cluster::closed(1).await, Person::new());
     let line = cluster.invite_person(&["ben"]);
     let join = ["join", &line, "--run-here", "--yes"];
@@ -261,9 +272,14 @@ async fn a_shell_without_a_sandbox_needs_a_confirmation_a_harmless_account_and_a
         return println!("THE REST WAS NOT CHECKED: it needs root, for a second account");
     }
     let owner = Person::without_rights();
-    assert_refused(&mut owner.owner(&join[..3]), 2, "not confirmed");
-    assert!(said(&mut owner.owner(&join), 0).contains("sh: works"));
-    assert_refused(&mut owner.client(&["login", &line]), 4, "every client could read the token");
+    let home = owner.home.path().to_str().unwrap();
+    assert_refused(&mut owner.owner_with_tun("600", &join), 1, "must be able to open /dev/net/tun");
+    assert_refused(
+        &mut owner.owner_with_tun("666", &[&join[..], &["--offer-dir", home]].concat()),
+        2,
+        "would show jobs",
+    );
+    assert!(said(&mut owner.owner_with_tun("666", &join), 0).contains("sh: works"));
 
     said(&mut client.client(&["login", &line]), 0);
     assert!(said(&mut client.client(&["job", "run", "--type", "sh", "--payload", "id -u"]), 0).contains("65534"));

@@ -11,7 +11,7 @@ use ciro_base::wire::wasm::{Call, Module};
 use ciro_blobs::blob_store::BlobStore;
 use ciro_domain::{Digest, JobId};
 use ciro_worker::executor::{
-    Action, Attempt, AttemptResult, Executor, Failure, InputSource, JobTypeConfig, Program, Reference, Sandbox,
+    Action, Attempt, AttemptResult, Executor, Failure, InputSource, JobTypeConfig, Program, Reference, WasmLimits,
     Workspace,
 };
 use ciro_worker::programs::rlimits::Args;
@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 const MEMORY: u64 = 16 << 20;
 
 fn executor(directory: &Path, fuel: u64) -> Executor {
-    let sandbox = Sandbox {
+    let sandbox = WasmLimits {
         runner: PathBuf::from(env!("CARGO_BIN_EXE_ciro-worker")),
         memory_bytes: MEMORY,
         fuel,
@@ -188,6 +188,7 @@ async fn limited_by(limits: Args, shell: &str, script: &str) -> AttemptResult {
     let program = Program {
         has_checkpoints: false,
         keeps_warm: false,
+        sandbox: None,
         path: PathBuf::from(env!("CARGO_BIN_EXE_ciro-worker")),
         arguments,
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),

@@ -232,3 +232,10 @@ impl Packed {
 pub(super) fn open(path: &Path) -> io::Result<File> {
     File::options().read(true).custom_flags((OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK).bits()).open(path)
 }
+
+/// For a canonical path. A job can end its own pause with a timer, and then put a link in the place of a directory.
+pub(super) fn open_without_links(path: &Path) -> io::Result<File> {
+    let file = open(path)?;
+    let opened = std::fs::read_link(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file)))?;
+    if opened == path { Ok(file) } else { Err(io::Error::other("it was moved while it was read")) }
+}

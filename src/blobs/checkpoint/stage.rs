@@ -21,7 +21,7 @@ use ciro_base::clock;
 use super::copy::{Copy, Directory};
 use super::list::{List, Time, modified};
 use super::open_files::OpenFiles;
-use super::packed::{Entry, Packed, open};
+use super::packed::{Entry, Packed, open, open_without_links};
 use crate::archive::{self, Content, Error, at};
 use crate::outputs::{Outputs, Tree};
 
@@ -282,7 +282,9 @@ impl Stage {
         if self.has_job_ended && link(path, about, &copy.path())? {
             return Ok(Arc::new(copy));
         }
-        if archive::copy(&mut open(path)?.take(copy.size), &mut File::create_new(copy.path())?, stop)? < copy.size {
+        if archive::copy(&mut open_without_links(path)?.take(copy.size), &mut File::create_new(copy.path())?, stop)?
+            < copy.size
+        {
             return Err(io::Error::other("it changed while it was read"));
         }
         Ok(Arc::new(copy))

@@ -8,7 +8,7 @@ use std::ffi::OsStr;
 use std::fs::{DirEntry, File};
 use std::io::{self, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::{OFlag, readlinkat};
@@ -20,7 +20,33 @@ const SENT: &str = ".ciro-sent";
 const SENT_BYTES_MAX: u64 = 32 << 20;
 
 /// Where the programs and editors in a run keep what they download, also if a variable names another place.
-const CACHES: [&str; 3] = ["home/.cache", "home/.vscode-server", "home/.cursor-server"];
+const CACHES: [&str; 4] = ["home/.cache", "home/.vscode-server", "home/.cursor-server", "home/.zed_server"];
+
+/// The directory of a run's project.
+pub const PROJECT: &str = "project";
+
+/// Has a directory for each of a run's temporary ones, in its last save.
+pub const TEMPORARY: &str = ".ciro-temporary";
+
+/// The beginnings of the names under which libraries and tools keep their own files in a temporary directory.
+const TEMPORARY_CACHES: [&str; 16] = [
+    ".tensorboard-info",
+    "__pycache__",
+    "hsperfdata_",
+    "joblib_memmapping_",
+    "matplotlib-",
+    "node-compile-cache",
+    "ompi.",
+    "pip-",
+    "pymp-",
+    "pytest-of-",
+    "tmpxft_",
+    "torchelastic_",
+    "torchinductor_",
+    "uv-",
+    "v8-compile-cache",
+    "vscode-",
+];
 
 const PRIVATE: [&str; 16] = [
     ".git",
@@ -48,6 +74,20 @@ pub struct Omitted {
     pub shared: Vec<PathBuf>,
     /// Whether private names, and the unchanged files that the client has sent, are omitted too.
     pub is_run: bool,
+    /// A second name by which a run knows its [`PROJECT`].
+    pub second_name: Option<String>,
+    pub temporary: Temporary,
+}
+
+/// What becomes of a run's [`TEMPORARY`] files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Temporary {
+    #[default]
+    Omitted,
+    /// Without known caches.
+    Kept,
+    /// The notice says so.
+    Dropped,
 }
 
 /// The size of a file, and its modification time in nanoseconds.
@@ -57,6 +97,7 @@ type Version = (u64, i128);
 pub(super) struct Filter<'a> {
     omitted: &'a Omitted,
     sent: BTreeMap<PathBuf, Version>,
+    pub temporary: Temporary,
 }
 
 impl<'a> Filter<'a> {
@@ -64,16 +105,21 @@ impl<'a> Filter<'a> {
         // Without a readable list, all files are saved.
         let list = omitted.is_run.then(|| read_list(&root.join(SENT)).ok()).flatten().unwrap_or_default();
         let sent = list.split_inclusive(|byte| *byte == 0).filter_map(parse_record).collect();
-        Self { omitted, sent }
+        Self { omitted, sent, temporary: omitted.temporary }
     }
 
     /// Whether an entry of the open `directory` is omitted. `above` is the path of that below the root.
     pub fn omits(&self, directory: &File, above: &Path, entry: &DirEntry) -> bool {
         let name = entry.file_name();
-        if self.omitted.is_run && (is_private(&name) || is_unsaved_path(&above.join(&name))) {
+        if self.omitted.is_run && (is_private(&name) || self.is_unsaved_path(&above.join(&name))) {
             return true;
         }
         match entry.file_type() {
+            // An overlay marks a deleted data file so.
+            Ok(kind) if kind.is_char_device() && self.omitted.is_run => true,
+            Ok(kind) if !kind.is_file() && !kind.is_dir() && self.omitted.is_run && above.starts_with(TEMPORARY) => {
+                true
+            }
             Ok(kind) if kind.is_symlink() && !self.omitted.shared.is_empty() => {
                 readlinkat(directory, name.as_os_str()).is_ok_and(|target| self.is_shared(Path::new(&target)))
             }
@@ -91,7 +137,15 @@ impl<'a> Filter<'a> {
 
     /// Whether a path below the root must not be saved through a link either.
     pub fn hides(&self, name: &Path) -> bool {
-        self.omitted.is_run && (name.iter().any(is_private) || is_unsaved_path(name))
+        self.omitted.is_run && (name.iter().any(is_private) || self.is_unsaved_path(name))
+    }
+
+    fn is_unsaved_path(&self, name: &Path) -> bool {
+        let Ok(below) = name.strip_prefix(TEMPORARY) else {
+            return name == Path::new(SENT) || CACHES.iter().any(|cache| name.starts_with(cache));
+        };
+        let is_cache = |top: &OsStr| TEMPORARY_CACHES.iter().any(|start| top.as_bytes().starts_with(start.as_bytes()));
+        self.temporary != Temporary::Kept || below.iter().nth(1).is_some_and(is_cache)
     }
 
     pub fn is_unchanged(&self, name: &Path, about: impl FnOnce() -> io::Result<std::fs::Metadata>) -> bool {
@@ -101,10 +155,6 @@ impl<'a> Filter<'a> {
             about.is_file() && (about.len(), modified_ns) == *sent
         })
     }
-}
-
-fn is_unsaved_path(name: &Path) -> bool {
-    name == Path::new(SENT) || CACHES.iter().any(|cache| name.starts_with(cache))
 }
 
 fn is_private(name: &OsStr) -> bool {

@@ -21,7 +21,7 @@ use crate::error::{Failure, Kind, cannot};
 use crate::rights::invite;
 use crate::terminal::output::say;
 use crate::terminal::{output, typed};
-use crate::{DEFAULT_NODE, Remote, worker_program};
+use crate::{DEFAULT_NODE, Remote};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -36,7 +36,6 @@ pub struct Args {
 
 pub async fn login(args: &Args, remote: &Remote) -> Result<(), Failure> {
     let path = own_file()?;
-    worker_program::refuse_login_beside_client_code()?;
     let typed = args.url.as_deref();
     let login = if args.invitation_file.is_some() || typed.is_some_and(|text| text == "-" || Invitation::is_in(text)) {
         exchange(&invite::read(typed, args.invitation_file.as_deref())?, remote, &path).await?

@@ -1,10 +1,12 @@
 //! The questions of `setup` about job types. A container engine is tried only if a chosen type needs one.
 
 use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
 
 use ciro_worker::Settings;
 use ciro_worker::config::EXAMPLE;
 use ciro_worker::config::args::Setup;
+use ciro_worker::machine::lab_directories;
 use ciro_worker::owner::survey;
 use tokio::runtime::Runtime;
 use toml::{Table, Value, toml};
@@ -74,6 +76,37 @@ pub(super) fn ask(
     )
 }
 
+/// Adds the directories of `--offer-dir`. `config` is where the worker's configuration will be.
+pub(super) fn offer_directories(
+    draft: &mut Draft,
+    flags: &Setup,
+    runs_code: bool,
+    config: &Path,
+) -> Result<(), Failure> {
+    if flags.offer_dir.is_empty() {
+        return Ok(());
+    } else if !runs_code {
+        return Err(Failure::usage("--offer-dir needs the job type container, or --run-here"));
+    }
+    let mut paths = Vec::new();
+    for given in &flags.offer_dir {
+        let path: PathBuf = std::path::absolute(given)?.components().collect();
+        if config.starts_with(&path) {
+            let message = format!("--offer-dir {} would show jobs {}", path.display(), config.display());
+            return Err(Failure::usage(message).hint("offer a directory with only the data"));
+        }
+        lab_directories::check(&path, &[])
+            .map_err(|why| Failure::usage(format!("--offer-dir {} {why}", path.display())))?;
+        say(&format!(
+            "Every client of the cluster can read what this worker's account can read in {}.",
+            path.display()
+        ));
+        paths.push(path.display().to_string());
+    }
+    draft.set("worker", "offer_dirs", paths);
+    Ok(())
+}
+
 /// Asks only a person at a terminal, since a script's spare answer must not allow it.
 pub(super) fn ask_ssh(interview: &mut Interview, flags: &Setup) -> Result<(), Failure> {
     let has_such_types = with_client_code(&mut interview.draft).next().is_some();
@@ -97,10 +130,9 @@ fn with_client_code(draft: &mut Draft) -> impl Iterator<Item = &mut Table> {
     all.filter(|job_type| job_type.contains_key("images") || job_type.contains_key("runs_client_code"))
 }
 
-/// Docker's socket is as powerful as root, so a worker that runs clients' code without a sandbox must not have it.
 fn engines(flags: &Setup) -> impl Iterator<Item = &'static str> {
     let is_allowed = |engine: &&str| flags.engine.as_deref().is_none_or(|own| own == *engine);
-    ["podman", "docker"].into_iter().filter(is_allowed).filter(|engine| !flags.run_here || *engine != "docker")
+    ["podman", "docker"].into_iter().filter(is_allowed)
 }
 
 fn add_engine(draft: &mut Draft, engine: &str) {

@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use ciro_base::files;
+use ciro_worker::Settings;
 use nix::unistd::{Group, chown, geteuid};
 
 use super::places::{PACKAGE_CONFIG, PACKAGE_DATA_DIR};
@@ -56,10 +57,12 @@ pub(super) fn has_run() -> bool {
     Path::new(PACKAGE_DATA_DIR).join("worker.key").exists()
 }
 
-pub(super) fn start(text: &str, engine: Option<&str>, is_invited: bool) -> Result<(), Failure> {
+pub(super) fn start(text: &str, engine: Option<&str>, settings: &Settings) -> Result<(), Failure> {
+    let is_invited = settings.invitation.is_some();
     let config = Path::new(PACKAGE_CONFIG);
     write_config(config, text).map_err(|error| cannot("write", config, &error))?;
-    write_drop_ins(engine).map_err(|error| cannot("write in", Path::new(DROP_INS), &error))?;
+    write_drop_ins(engine, &settings.offered_directories)
+        .map_err(|error| cannot("write in", Path::new(DROP_INS), &error))?;
     if engine == Some("podman") {
         run("ciro-worker-podman", &["--prepare"])?;
     }
@@ -85,9 +88,16 @@ fn write_config(config: &Path, text: &str) -> std::io::Result<()> {
     std::fs::set_permissions(config, std::fs::Permissions::from_mode(0o640))
 }
 
-fn write_drop_ins(engine: Option<&str>) -> std::io::Result<()> {
+fn write_drop_ins(engine: Option<&str>, offered: &[String]) -> std::io::Result<()> {
     std::fs::create_dir_all(DROP_INS)?;
     files::remove(&Path::new(DROP_INS).join("podman.conf"))?;
     let more = if engine == Some("docker") { FOR_DOCKER } else { "" };
-    std::fs::write(Path::new(DROP_INS).join("setup.conf"), [DROP_IN, more].concat())
+    std::fs::write(Path::new(DROP_INS).join("setup.conf"), [DROP_IN, &for_homes(offered), more].concat())
+}
+
+/// The service sees no home directory, except the parts that its owner offers.
+fn for_homes(offered: &[String]) -> String {
+    let in_homes = offered.iter().filter(|path| Path::new(path).starts_with("/home"));
+    let line = |path: &String| format!("ProtectHome=tmpfs\nBindReadOnlyPaths=\"-{}\"\n", path.replace('%', "%%"));
+    in_homes.map(line).collect()
 }

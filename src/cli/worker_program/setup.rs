@@ -96,6 +96,9 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     let cluster =
         ask_cluster(&mut interview, &[&args.coordinator[..], &flags.coordinator].concat(), purpose, &runtime)?;
     check_cluster(&cluster, flags, purpose, &data_dir)?;
+    if flags.run_here {
+        client_code::try_sandbox(&runtime)?;
+    }
     let market = cluster.market;
     // `setup` keeps its questions, because scripts pipe their answers in order.
     let skips_money = purpose != Purpose::Setup && !market.has_money();
@@ -111,6 +114,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
     let runs_client_code = engine.is_some() || flags.run_here;
     propose_keep_warm(&mut interview, runs_client_code);
+    job_types::offer_directories(&mut interview.draft, flags, runs_client_code, &config)?;
     ask_disk(&mut interview, flags, &data_dir)?;
     ask_downloads(&mut interview, flags)?;
     ollama::ask(&mut interview, flags, &market, skips_money, &runtime)?;
@@ -141,7 +145,7 @@ fn propose_keep_warm(interview: &mut Interview, runs_functions: bool) {
 
 pub(super) fn start_service(answers: &Answers) -> Result<(), Failure> {
     summary(answers)?;
-    package_service::start(&answers.text, answers.engine, answers.settings.invitation.is_some())
+    package_service::start(&answers.text, answers.engine, &answers.settings)
 }
 
 fn first_draft(args: &Args, purpose: Purpose, data_dir: &Path) -> Result<Draft, Failure> {
@@ -161,7 +165,7 @@ fn first_draft(args: &Args, purpose: Purpose, data_dir: &Path) -> Result<Draft, 
     Ok(draft)
 }
 
-/// Fails if the invitation or `--run-here` would not work in this cluster.
+/// Fails if the invitation, `--run-here` or `--offer-dir` would not work in this cluster.
 fn check_cluster(cluster: &survey::Cluster, flags: &Setup, purpose: Purpose, data_dir: &Path) -> Result<(), Failure> {
     let key = Some(data_dir.join("worker.key")).filter(|key| key.exists());
     let own = key.and_then(|key| Identity::load_or_create(&key).ok()).map(|identity| identity.id());
@@ -182,11 +186,14 @@ fn check_cluster(cluster: &survey::Cluster, flags: &Setup, purpose: Purpose, dat
             data_dir.join("worker.key").display()
         ));
     }
-    if flags.run_here && !cluster.needs_invitation {
+    let option = flags.run_here.then_some("--run-here").or(flags.offer_dir.first().map(|_| "--offer-dir"));
+    if let Some(option) = option.filter(|_| !cluster.needs_invitation) {
         let hint = "its operator closes it with `ciro-coordinator worker admission closed`";
-        return Err(Failure::new(Kind::Refused, "--run-here needs a closed cluster, and this one is open").hint(hint));
+        return Err(
+            Failure::new(Kind::Refused, format!("{option} needs a closed cluster, and this one is open")).hint(hint)
+        );
     }
-    if flags.run_here { client_code::confirm(flags.service, flags.yes) } else { Ok(()) }
+    Ok(())
 }
 
 /// The configuration and the data directory.

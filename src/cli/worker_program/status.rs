@@ -59,6 +59,7 @@ pub(super) fn going_prices(market: &Market) -> Vec<String> {
 pub(super) fn disk(usage: &DiskUsage) -> String {
     let parts = [
         (usage.cache_bytes, "cache"),
+        (usage.client_caches_bytes, "clients' caches"),
         (usage.jobs_bytes, "running jobs"),
         (usage.last_saves_bytes, "last saves"),
         (usage.outputs_bytes, "outputs"),

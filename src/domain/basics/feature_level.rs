@@ -128,6 +128,8 @@ pub(crate) enum Rule {
     RunsKeepFiles,
     /// Stored files do not age while the cluster is stopped, or over a jump of its clock.
     FilesAgeWhileRunning,
+    /// A job type that runs clients' code gets jobs only on a worker with a [sandbox](crate::jobs::sandbox).
+    SandboxedCode,
 }
 
 impl Rule {
@@ -145,6 +147,7 @@ impl Rule {
             Self::RefusalsWithoutZeros | Self::BindingKeepsPrice => RUNS,
             Self::AnyVariable | Self::SmallCheckpointParts => RUNS,
             Self::HashedCodes | Self::RunsKeepFiles | Self::FilesAgeWhileRunning => LEVEL_9,
+            Self::SandboxedCode => LEVEL_9,
         }
     }
 }

@@ -349,6 +349,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         }
         JobExtension::ConfirmsFetch | JobExtension::LastSaves(_) | JobExtension::FilesReleased(_) => true,
         JobExtension::Run(labels) => labels.is_valid(),
+        JobExtension::Sandbox(needs) => needs.is_valid(),
         JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::CallsNotes(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,
         JobExtension::After(parents) => parents.len() <= PARENTS_MAX && parents.is_sorted_by(|a, b| a < b),

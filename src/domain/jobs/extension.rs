@@ -177,6 +177,7 @@ pub enum JobExtension {
     ConfirmsFetch,
     LastSaves(Box<[LastSave]>),
     FilesReleased(Release),
+    Sandbox(Box<super::sandbox::Needs>),
 }
 
 /// Who adds an extension to a job.
@@ -257,6 +258,7 @@ impl JobExtension {
             Self::Preemptible => ("preemptible", RUNS, Client),
             Self::ConfirmsFetch => ("confirms_fetch", LEVEL_9, Client),
             Self::LastSaves(_) | Self::FilesReleased(_) => ("run", LEVEL_9, Apply),
+            Self::Sandbox(_) => ("sandbox", LEVEL_9, Client),
         }
     }
 
@@ -310,6 +312,7 @@ impl JobExtension {
             Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) | Self::Preemptible => 0,
             Self::LastSaves(all) => all.iter().map(LastSave::client_bytes).sum(),
             Self::ConfirmsFetch | Self::FilesReleased(_) => 0,
+            Self::Sandbox(needs) => needs.directories.iter().map(text).sum(),
         }
     }
 }
@@ -335,7 +338,7 @@ pub enum WorkerExtension {
     HourlyPrices(HourlyPrices),
     Models(Models),
     ModelDetails(ModelDetails),
-    /// The job types that run clients' own code without a sandbox, and so take only jobs of known clients.
+    /// The job types that run clients' own code on the worker's system, and so take only jobs of known clients.
     RunsClientCode(Vec<String>),
     CudaVersion(Version),
 }

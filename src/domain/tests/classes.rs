@@ -57,6 +57,10 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::SaveEverySecs(1), if is_other { E::SaveGraceSecs(1) } else { E::SplitCheckpoint }],
         vec![E::SaveEverySecs(1), if is_other { E::NotResumable } else { E::Run(labels.into()) }],
         vec![E::SaveEverySecs(1), E::Preemptible],
+        vec![E::Sandbox(Box::new(crate::jobs::sandbox::Needs {
+            directories: is_other.then(|| "/nas".to_owned()).into_iter().collect(),
+            fresh_cache: false,
+        }))],
         vec![E::Metered, E::Ssh(crate::jobs::ssh::Ssh::ALL[usize::from(is_other)])],
         vec![E::Model(ModelRequest { name, path: ModelPath::Chat }.into())],
     ]

@@ -33,7 +33,8 @@ impl State {
         let is_blocked = self.trust.blocked.contains(&id);
         let is_in_closed_cluster = self.access.is_closed();
         let may_take_any_variable = self.follows(Rule::AnyVariable);
-        Standing { is_trusted, is_blocked, is_outsider, is_in_closed_cluster, may_take_any_variable }
+        let needs_sandbox = self.follows(Rule::SandboxedCode);
+        Standing { is_trusted, is_blocked, is_outsider, is_in_closed_cluster, may_take_any_variable, needs_sandbox }
     }
 
     pub(crate) fn update_standing(&mut self, id: WorkerId) {

@@ -61,6 +61,7 @@ named_enum! {
         Check = "check",
         Ssh = "ssh",
         Preemptible = "preemptible",
+        Sandbox = "sandbox",
     }
 }
 
@@ -113,6 +114,9 @@ fn walk(
     }
     if spec.requires_ssh() && !has.allows_ssh(&spec.kind) {
         visit(Requirement::Ssh, &|| ("a job type with ssh = true".to_owned(), String::new()))?;
+    }
+    if let Some(lacking) = spec.lacking_view(worker) {
+        visit(Requirement::Sandbox, &|| lacking.clone())?;
     }
     for (requirement, wanted, offered, unit) in amounts(spec, worker) {
         if offered < wanted {
@@ -245,6 +249,9 @@ pub fn class(spec: &JobSpec) -> Class {
     if let Some(Resources { millicpus, ram_mb, gpus }) = spec.resources() {
         let image = spec.container().map_or("", |container| &container.image);
         bytes.extend(format!("#{millicpus} {ram_mb} {gpus} {image} {}", spec.gpu_model().unwrap_or_default()).bytes());
+    }
+    if let Some(needs) = spec.sandbox() {
+        let _ = encode((b'v', &needs.directories), &mut bytes);
     }
     if let Some(needs) = spec.cuda_needs() {
         let _ = encode((b'u', needs), &mut bytes);

@@ -14,6 +14,7 @@ use ciro_domain::market::waiting_slots::WAIT_FACTOR;
 use tracing::{debug, info};
 
 use super::Agent;
+use super::own_view::Wish;
 use super::preemption::Preemption;
 use crate::attempts::running_attempts::{AssignmentAnswer, Cause, Key};
 use crate::attempts::slots::Turn;
@@ -96,6 +97,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let turn = Turn { client: payment.client.clone(), priority: assignment.priority };
     let pays_as_declared = wire::pays_as_declared(&assignment, &agent.settings.capabilities);
     let permits_ssh = assignment.permits_ssh;
+    let wish = Wish::of(&assignment);
     let mut work = parse(assignment).ok_or("malformed")?;
     work.extras.entrance = (permits_ssh && agent.settings.capabilities.allows_ssh(&work.kind)).then(Default::default);
     work.extras.share = agent.parts.monitor.share.clone();
@@ -121,7 +123,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     if agent.is_closed() || agent.parts.attempt_runner.executor.why_not_ready(&work.kind).is_some() {
         return Err(wire::NOT_READY);
     }
-    if !crate::bids::bidder::takes_client(&agent.settings.capabilities, &work.kind, &payment) {
+    if !crate::bids::bidder::takes_client(&agent.settings.capabilities, &work.kind, &payment) || !agent.offers(&wish) {
         return Err(wire::NOT_READY);
     }
     if agent.takes_none() || agent.is_type_paused(&work.kind) {
@@ -149,6 +151,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
                 let price = ciro_domain::money::currency::show(price, agent.currency.borrow().as_ref());
                 info!(%job, attempt, kind = work.kind, price, settled = payment.settled, metered = payment.metered, "assigned");
             }
+            work.extras.view = agent.view_for(&work, wish);
             agent.disk_room.hold(key, disk);
             agent.follow_disk();
             agent.parts.monitor.activity.lock().note_win(key, Running::new(&work, price, payment, permits_ssh, now));

@@ -61,7 +61,7 @@ impl Skip {
             Some(R::SaveEverySecs) => Self::Checkpoints,
             Some(R::Workers | R::Shared | R::Secrets | R::Resources | R::GpuModel | R::Ssh | R::Preemptible)
             | Some(R::MinCpuCores | R::MinRamGb | R::MinGpuMemoryGb | R::MinReputation | R::RequiredFrameworks)
-            | Some(R::MinCuda | R::MinComputeCapability | R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
+            | Some(R::Sandbox | R::MinCuda | R::MinComputeCapability | R::MaxWorkerLoad | R::MaxNetworkLatencyMs)
             | None => Self::Requirements,
         }
     }

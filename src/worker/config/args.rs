@@ -273,10 +273,12 @@ pub struct Setup {
     /// the built-in example
     #[arg(long, value_name = "TYPES")]
     pub run: Option<String>,
-    /// Also offer a shell and this machine's Python, without a sandbox, to the clients of a closed cluster. --yes
-    /// confirms that each of them can act as the worker's account
+    /// Also offer a shell and this machine's Python, in a sandbox, to the clients of a closed cluster
     #[arg(long)]
     pub run_here: bool,
+    /// Let the jobs of those clients read this directory, such as a data set on a NAS; can be repeated
+    #[arg(long, value_name = "PATH")]
+    pub offer_dir: Vec<PathBuf>,
     /// Images that the type container allows, with commas between them; by default docker.io/library/, and with a GPU also
     /// those of PyTorch, TensorFlow and NVIDIA
     #[arg(long)]

@@ -35,8 +35,9 @@ const SAMPLES_TO_DRAIN: u32 = SAMPLES / 5;
 pub(super) struct Background<'a> {
     pub processes: &'a mut JobProcesses,
     pub stdout: &'a PipeState,
-    /// The file or directory with the result. `None`: the result is standard output.
-    pub file: Option<PathBuf>,
+    /// The file or directory with the result, and the path by which the job knows it. `None`: the result is standard
+    /// output.
+    pub file: Option<(PathBuf, PathBuf)>,
     /// The inode of the pipe with the job's input. To have inherited it does not make a process a filter.
     pub input_pipe: Option<u64>,
     pub grace: Duration,
@@ -122,7 +123,7 @@ impl Background<'_> {
         let look = move |stat: Stat| Seen {
             stat,
             is_filter: procfs::input_pipe(stat.pid).is_some_and(|pipe| Some(pipe) != input),
-            has_file: file.as_ref().is_some_and(|file| procfs::has_open(stat.pid, file)),
+            has_file: file.as_ref().is_some_and(|(_, seen)| procfs::has_open(stat.pid, seen)),
             // The state is that of the first thread, and the time that of all.
             is_working: stat.is_runnable
                 || before.iter().any(|old| is_same(old, &stat) && old.cpu_ticks < stat.cpu_ticks),
@@ -136,7 +137,7 @@ impl Background<'_> {
 
     async fn result_size(&self) -> u64 {
         match &self.file {
-            Some(file) => tokio::fs::symlink_metadata(file).await.map_or(0, |metadata| metadata.len()),
+            Some((file, _)) => tokio::fs::symlink_metadata(file).await.map_or(0, |metadata| metadata.len()),
             None => self.stdout.bytes(),
         }
     }

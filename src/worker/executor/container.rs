@@ -214,14 +214,15 @@ impl<'a> Run<'a> {
     /// Fills the mounted directory.
     async fn lay_out(&self) -> Result<(), Failure> {
         let (directory, has_outputs) = (mounted(self.place), self.container.outputs);
-        self.work.extras.lay_out(self.place, &directory).await?;
+        self.work.extras.lay_out(self.place, &directory, true).await?;
         if has_outputs && directory.join(options::OUTPUTS).is_file() {
             return Err(Failure::permanent("input_refused", "an attached file has the name of the directory outputs"));
         }
         if has_outputs {
             tokio::fs::create_dir_all(directory.join(options::OUTPUTS)).await.map_err(of_workspace)?;
         }
-        self.work.extras.restore(self.place, directory).await
+        self.work.extras.restore(self.place, directory.clone()).await?;
+        options::make_own_directories(self.work, self.place, directory).await.map_err(of_workspace)
     }
 
     /// Copies the image's writable directories, and gives them and the mounted one to the container's user.
@@ -391,7 +392,7 @@ impl<'a> Run<'a> {
 
     fn start(&self) -> io::Result<Attached> {
         let mut command = self.start_command();
-        command.stdin(match process::fetched(self.work) {
+        command.stdin(match self.work.input_file.as_deref() {
             Some(pin) => Stdio::from(std::fs::File::open(pin.path())?),
             None => Stdio::piped(),
         });

@@ -1,6 +1,16 @@
 //! The variables that commands and containers have in common, and the name of a job's input.
 
-use super::{Attempt, orphans};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+
+use super::{Attempt, orphans, progress};
+use crate::programs::enter;
+
+pub(super) type Variables = BTreeMap<OsString, OsString>;
+
+/// The default search path for programs, which `env` can replace.
+pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Variables that the operator, the image and the client may replace.
 pub(super) fn defaults(work: &Attempt) -> impl Iterator<Item = (&'static str, String)> {
@@ -25,6 +35,15 @@ pub(super) fn of_attempt(work: &Attempt) -> Vec<(&'static str, String)> {
         all.push(("CIRO_GPUS", reserved.gpus.to_string()));
     }
     all
+}
+
+/// The variables of the process that the worker starts. For a sandbox in `directory`, that is the one which
+/// [enters](enter) it, and has the mark of the attempt.
+pub(super) fn as_started(of_job: Variables, directory: Option<&Path>) -> Variables {
+    let Some(directory) = directory else { return of_job };
+    let hidden = |(name, value): (OsString, OsString)| (OsString::from_iter([enter::PREFIX.into(), name]), value);
+    let mark = (progress::VARIABLE.into(), directory.join(progress::FILE).into());
+    of_job.into_iter().map(hidden).chain([mark, (enter::ONE_THREAD.0.into(), enter::ONE_THREAD.1.into())]).collect()
 }
 
 /// Variables that describe an input that is not inline.

@@ -19,6 +19,7 @@ use ciro_domain::files::{Attachment, FileRef, is_reserved_variable, is_variable_
 use ciro_domain::jobs::container::{Container, ImageOptions};
 use ciro_domain::jobs::project_run;
 
+use super::own_view::{OwnView, RUNNER};
 use super::shared_tree::SharedTree;
 use super::workspace::{AttemptDir, allow_running};
 use super::{Attempt, Failure};
@@ -73,6 +74,8 @@ pub struct Extras {
     pub save_grace: std::time::Duration,
     /// See [`project_run`].
     pub is_run: bool,
+    /// Empty unless the job runs in a sandbox or a container.
+    pub view: OwnView,
     /// Set if the job may be entered by SSH.
     pub entrance: Option<Arc<super::Entrance>>,
     /// The leader's words on the checkpoint, for the job's log.
@@ -115,11 +118,22 @@ impl Extras {
         if is_allowed { Ok(()) } else { Err(Failure::retryable("input_forbidden", detail)) }
     }
 
-    /// Creates `directory` with a copy of each attachment, and of each output of an earlier job.
-    pub(super) async fn lay_out(&self, place: &AttemptDir, directory: &Path) -> Result<(), Failure> {
+    /// Whether the job is one of the Python package's runs or functions.
+    pub(crate) fn has_runner(&self) -> bool {
+        self.shared.iter().any(|item| item.name == RUNNER)
+    }
+
+    /// Creates `directory` with a copy of each attachment, and of each output of an earlier job. `mounts_shared` says that
+    /// the shared files will be mounted there.
+    pub(super) async fn lay_out(
+        &self,
+        place: &AttemptDir,
+        directory: &Path,
+        mounts_shared: bool,
+    ) -> Result<(), Failure> {
         let (mut attachments, outputs) = (self.attachments.clone(), self.parent_outputs.clone());
         let (directory, directories) = (directory.to_owned(), self.directories.clone());
-        let (shared, is_container) = (self.shared_trees.clone(), self.container.is_some());
+        let shared = self.shared_trees.clone();
         // The project comes first, and the other files replace its entries.
         attachments.sort_by_key(|(attachment, _)| !attachment.is_project());
         let bytes = attachments.iter().chain(&outputs).map(|(attachment, _)| attachment.file.size).sum();
@@ -134,7 +148,7 @@ impl Extras {
             }
 
             for (name, tree) in &shared {
-                place_shared(tree, &directory.join(name), is_container).map_err(|error| of_disk(&error))?;
+                place_shared(tree, &directory.join(name), mounts_shared).map_err(|error| of_disk(&error))?;
             }
             outputs.iter().try_for_each(|(output, pin)| layout.add(pin.as_deref(), &output.name, archive::is_packed))
         };
@@ -158,10 +172,10 @@ impl Extras {
         let files = if self.container.is_some() { beside.to_owned() } else { beside.join("files") };
         let trees = self.shared_trees.iter().filter(|_| self.save_every.is_some());
         // A command can also see where its link to a tree leads.
-        Omitted {
-            shared: trees.flat_map(|(name, tree)| [files.join(name), tree.path()]).collect(),
-            is_run: self.is_run,
-        }
+        let shared = trees.flat_map(|(name, tree)| [files.join(name), tree.path()]);
+        let offered = self.view.offered.iter().filter(|_| self.is_run).map(PathBuf::from);
+        let second_name = self.view.second_name().map(str::to_owned);
+        Omitted { shared: shared.chain(offered).collect(), is_run: self.is_run, second_name, ..Omitted::default() }
     }
 
     /// The text without secrets. That of an error goes into the cluster's log.
@@ -200,9 +214,9 @@ fn not_unpacked(name: &str, error: &archive::Error) -> Failure {
 }
 
 /// Makes a link for a command, or a mount point, which the engine would otherwise create as root.
-fn place_shared(tree: &SharedTree, path: &Path, is_container: bool) -> io::Result<()> {
+fn place_shared(tree: &SharedTree, path: &Path, is_mounted: bool) -> io::Result<()> {
     remove(path)?;
-    match is_container {
+    match is_mounted {
         true if tree.path().is_dir() => std::fs::create_dir(path),
         true => File::create_new(path).map(drop),
         false => std::os::unix::fs::symlink(tree.expose(), path),

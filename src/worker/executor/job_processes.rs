@@ -4,6 +4,9 @@
 //! attempt, or if its environment has the attempt's mark. Once found, it stays known. So only a process that has left
 //! group and session, has lost its parent, and has replaced its environment is missed.
 //!
+//! In a sandbox none is missed, since its first process adopts the orphans. There the command and each server have a
+//! [parent outside](crate::programs::enter), which alone has the mark.
+//!
 //! SSH servers have the mark too. They and their descendants are *guests*.
 //!
 //! Most commands are short and leave nothing behind. A scan therefore reads only the processes that are known, and the
@@ -25,6 +28,7 @@ use super::entrance::Entrance;
 use super::pausable::Pausable;
 use super::procfs::{self, Stat};
 use super::progress;
+use super::sandbox::Sandbox;
 
 /// After this time the kernel may have gone through all ids, so a scan lists all processes.
 const IDS_ASCEND_FOR: Duration = Duration::from_secs(1);
@@ -61,6 +65,7 @@ pub(super) struct JobProcesses {
     newest_pid: Option<i32>,
     scanned_at: Instant,
     entrance: Option<Arc<Entrance>>,
+    sandbox: Option<Arc<Sandbox>>,
     /// The servers that it had started before the last scan.
     servers: u64,
     /// The processes that were stopped before the current pause, as by Ctrl-Z. They stay so.
@@ -69,11 +74,16 @@ pub(super) struct JobProcesses {
 
 impl JobProcesses {
     /// For a command that was just started in `directory`, and was not waited for yet.
-    pub fn of_command(pid: i32, directory: &Path, entrance: Option<Arc<Entrance>>) -> Option<Self> {
+    pub fn of_command(
+        pid: i32,
+        directory: &Path,
+        sandbox: Option<Arc<Sandbox>>,
+        entrance: Option<Arc<Entrance>>,
+    ) -> Option<Self> {
         let (command, scanned_at) = (procfs::stat(pid)?, clock::instant());
-        let mark = mark(directory);
         Some(Self {
-            mark,
+            mark: mark(directory),
+            sandbox,
             command,
             leader: Some(pid),
             live: vec![command],
@@ -114,6 +124,7 @@ impl JobProcesses {
     pub async fn end_all(&mut self, grace: Duration) -> bool {
         let live = self.scan().await;
         if live.is_empty() {
+            self.close_sandbox().await;
             return false;
         }
         self.signal_all(&live, Signal::SIGTERM);
@@ -124,7 +135,14 @@ impl JobProcesses {
         is_late
     }
 
+    async fn close_sandbox(&self) {
+        if let Some(sandbox) = &self.sandbox {
+            sandbox.close().await;
+        }
+    }
+
     async fn kill_all(&mut self) {
+        self.close_sandbox().await;
         let killed = async {
             // Again and again, because a process may fork between the scan and the signal.
             while let live @ [_, ..] = self.scan().await.as_slice() {
@@ -146,7 +164,9 @@ impl JobProcesses {
     pub async fn end_command_first(&mut self, grace: Duration, others_grace: Duration) -> bool {
         let (live, began) = (self.scan().await, clock::instant());
         let command = self.command;
-        live.iter().filter(|process| is_same(process, &command)).for_each(|process| signal(process, Signal::SIGTERM));
+        let is_first =
+            |it: &&Stat| if self.sandbox.is_some() { it.parent == command.pid } else { is_same(it, &command) };
+        live.iter().filter(is_first).for_each(|process| signal(process, Signal::SIGTERM));
         self.signal_all(&live, Signal::SIGCONT);
         if timeout(grace, self.until_ended(|process| is_same(process, &command))).await.is_err() {
             self.kill_all().await;
@@ -242,10 +262,16 @@ impl JobProcesses {
         let is_other_attempt = |process: &Stat| {
             self.servers == 0 && young.get(&process.group).is_some_and(|leader| leader.parent == worker)
         };
+        let first_pid = self.sandbox.as_ref().map(|sandbox| sandbox.first_pid);
+        // A job in another sandbox could give itself the mark.
+        let may_have_mark = |process: &Stat| first_pid.is_none() || process.parent == worker;
         let belongs = |process: &&Stat| {
             known.iter().chain(&self.live).any(|known| is_same(known, process))
                 || self.leader.is_some_and(|id| process.group == id || process.session == id)
-                || (!is_other_attempt(process) && procfs::has_variable(process.pid, &self.mark))
+                || first_pid == Some(process.parent)
+                || (may_have_mark(process)
+                    && !is_other_attempt(process)
+                    && procfs::has_variable(process.pid, &self.mark))
         };
         let mut members: BTreeSet<i32> = young.values().filter(belongs).map(|process| process.pid).collect();
         while let Some(child) = young.values().find(|it| members.contains(&it.parent) && !members.contains(&it.pid)) {

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use ciro_base::files;
 use ciro_blobs::archive;
 use ciro_blobs::checkpoint::Packed;
-use ciro_blobs::outputs::{Omitted, Outputs};
+use ciro_blobs::outputs::{Omitted, Outputs, TEMPORARY, Temporary};
 use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,7 @@ pub struct Record {
     pub seen_as: PathBuf,
     /// See [`Omitted::shared`].
     pub shared: Vec<PathBuf>,
+    pub second_name: Option<String>,
     pub is_of_container: bool,
     /// The largest file that the cluster stores.
     pub file_max_bytes: u64,
@@ -68,6 +69,8 @@ pub struct End {
 pub struct LastSave {
     pub key: Key,
     pub record: Record,
+    /// Whether its archive lacks the run's temporary files.
+    pub drops_temporary: bool,
     workspace: PathBuf,
     directory: PathBuf,
 }
@@ -78,7 +81,7 @@ impl LastSave {
     /// The disk is full, or has failed.
     pub fn begin(workspace: &Path, key @ (job, attempt): Key, record: Record) -> io::Result<Self> {
         let directory = workspace.join(DIRECTORY).join(format!("{job}-{attempt}"));
-        let save = Self { key, record, workspace: workspace.to_owned(), directory };
+        let save = Self { key, record, drops_temporary: false, workspace: workspace.to_owned(), directory };
         // A restored cluster may number an attempt as the old one did.
         if save.has_files() {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -93,7 +96,7 @@ impl LastSave {
         let read = |directory: PathBuf| {
             let key = key_in_name(directory.file_name()?)?;
             let record = serde_json::from_slice(&fs::read(directory.join(RECORD)).ok()?).ok()?;
-            Some(Self { key, record, workspace: workspace.to_owned(), directory })
+            Some(Self { key, record, drops_temporary: false, workspace: workspace.to_owned(), directory })
         };
         directories(workspace).filter_map(read).collect()
     }
@@ -121,6 +124,10 @@ impl LastSave {
         self.directory.join(OUTPUTS)
     }
 
+    pub fn temporary_files(&self) -> PathBuf {
+        self.outputs().join(TEMPORARY)
+    }
+
     pub fn has_files(&self) -> bool {
         self.outputs().symlink_metadata().is_ok()
     }
@@ -137,6 +144,8 @@ impl LastSave {
             // The job may have taken these rights away. If this fails, the move says why.
             let _ = fchmodat(AT_FDCWD, &below, Mode::S_IRWXU, FchmodatFlags::FollowSymlink);
         }
+        // This fails if the job has removed that directory, or has one of its name in its outputs.
+        let _ = fs::rename(source.with_file_name(TEMPORARY), source.join(TEMPORARY));
         fs::rename(source, self.outputs())
     }
 
@@ -144,7 +153,9 @@ impl LastSave {
     ///
     /// The disk has failed.
     pub fn pack(&self) -> Result<Packed, archive::Error> {
-        let omitted = Omitted { shared: self.record.shared.clone(), is_run: true };
+        let temporary = if self.drops_temporary { Temporary::Dropped } else { Temporary::Kept };
+        let Record { shared, second_name, .. } = self.record.clone();
+        let omitted = Omitted { shared, is_run: true, second_name, temporary };
         let (root, seen_as) = (&self.outputs(), &self.record.seen_as);
         Packed::of_directory(&Outputs {
             root,

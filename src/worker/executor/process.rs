@@ -10,27 +10,26 @@
 use std::future::pending;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::time::Duration;
 
 use tokio::fs::File;
-use tokio::process::{Child, ChildStderr, ChildStdout, Command};
+use tokio::process::{Child, ChildStderr, ChildStdout};
 use tokio::sync::oneshot;
 
 use super::background::{Background, Incomplete, QUIET};
 use super::extras;
 use super::job_processes::JobProcesses;
+use super::launch::{lay_out, start};
 use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
-use super::program::{INPUT, NAMED_INPUT, OUTPUTS, Program};
+use super::program::{OUTPUTS, Program};
 use super::saver::{RunExit, Saver, is_own_exit};
 use super::workspace::{AttemptDir, GroupNote};
-use super::{Attempt, AttemptResult, Failure, FailureScope, entrance, environment, progress, run_result};
+use super::{Attempt, AttemptResult, Failure, FailureScope, run_result};
 use crate::attempts::running_attempts::Cause;
 use crate::files::job_logs::{AttemptLog, Stream};
-use crate::machine::gpu;
-use crate::programs::{exec_error, rlimits};
-use ciro_blobs::blob_store::Pin;
+use crate::programs::rlimits;
 
 /// Exit code of a process that SIGKILL ended.
 pub(super) const KILLED: i32 = 137;
@@ -75,7 +74,7 @@ pub(super) async fn run(
     if let Err(failure) = laid_out {
         return AttemptResult::Failed(failure);
     }
-    let mut saver = match Saver::begin(work, place, (place.scratch("outputs"), place.scratch("outputs"))).await {
+    let mut saver = match Saver::begin(work, place, place.outputs()).await {
         Ok(saver) => saver,
         Err(failure) => return AttemptResult::Failed(failure),
     };
@@ -154,104 +153,6 @@ pub(super) fn unless_out_of_memory(failure: Failure, work: &Attempt, killed_befo
     Failure { code: "out_of_memory", detail: format!("{}{}", limit.unwrap_or_default(), failure.detail), ..failure }
 }
 
-/// Creates the files and directories that the command's arguments name.
-pub(super) async fn lay_out(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<(), Failure> {
-    let of_worker = |what, error| Failure::of_worker("workspace", format!("{what}: {error}"));
-    for (mark, path) in [(INPUT, place.scratch("input")), (NAMED_INPUT, named_input(work, place))] {
-        if program.mentions(mark) {
-            copy_input(work, place, path).await.map_err(|error| of_worker("write input", error))?;
-        }
-    }
-    if program.mentions(OUTPUTS) {
-        tokio::fs::create_dir(place.scratch("outputs")).await.map_err(|error| of_worker("create outputs", error))?;
-        work.extras.restore(place, place.directory.clone()).await?;
-    }
-    if program.takes_attachments() { work.extras.lay_out(place, &place.scratch("files")).await } else { Ok(()) }
-}
-
-/// The input under the client's name for it. It has a directory of its own, as attachments do.
-fn named_input(work: &Attempt, place: &AttemptDir) -> PathBuf {
-    place.scratch("named_input").join(environment::input_name(work.extras.name.as_deref()))
-}
-
-/// Copies the input into the attempt's directory, because the command may write to the file.
-async fn copy_input(work: &Attempt, place: &AttemptDir, path: PathBuf) -> std::io::Result<()> {
-    let (file, input) = (work.input_file.clone(), work.input.clone());
-    let copy = move |stop: &_| {
-        std::fs::create_dir_all(ciro_base::files::parent(&path))?;
-        match file {
-            Some(pin) => extras::copy_file(&pin.path(), &path, stop),
-            None => std::fs::write(&path, input),
-        }
-    };
-    place.write(copy).await?
-}
-
-pub(super) fn fetched(work: &Attempt) -> Option<&Pin> {
-    work.input_file.as_deref()
-}
-
-fn spawn(program: &Program, work: &Attempt, place: &AttemptDir) -> std::io::Result<Child> {
-    let variables = || program.client.values(&work.extras);
-    let value = |name: &str| match name.strip_prefix("env.") {
-        Some(wanted) => variables().find(|(name, _)| *name == wanted).map(|(_, value)| value.clone()),
-        None if name == "named_input" => Some(named_input(work, place).display().to_string()),
-
-        None => {
-            ["input", "output", "files", "outputs"].contains(&name).then(|| place.scratch(name).display().to_string())
-        }
-    };
-    let grant = &work.extras.grant;
-    let cards = grant.cards.as_ref().map(|cards| (gpu::VISIBLE_DEVICES, cards.join(",")));
-    let mut command = Command::new(&program.path);
-    command
-        .args(program.arguments.iter().map(|argument| extras::expand(argument, value)))
-        .env_clear()
-        .env("HOME", &place.directory)
-        .env("TMPDIR", place.short_path())
-        .envs(environment::defaults(work))
-        .envs(cards.clone())
-        .envs(&program.environment)
-        .envs(variables())
-        .envs(work.extras.env.iter().filter(|(name, _)| program.client.allows(name)))
-        .envs(work.extras.secrets.iter().map(|(name, value)| (name, value.expose())))
-        // Reserved cards win over every other choice.
-        .envs(cards.filter(|_| grant.resources.is_some()))
-        .envs(environment::of_attempt(work))
-        .env(progress::VARIABLE, place.scratch(progress::FILE))
-        .current_dir(&place.directory)
-        .stdin(match fetched(work) {
-            _ if program.mentions(INPUT) || program.mentions(NAMED_INPUT) => Stdio::null(),
-            Some(pin) => Stdio::from(std::fs::File::open(pin.path())?),
-            None => Stdio::piped(),
-        })
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
-    // The hidden subcommand starts a session, which the leader of a group can not do.
-    if !rlimits::is_wrapped(&program.arguments) {
-        command.process_group(0);
-    }
-    let child = command.envs(environment::of_input(work)).spawn()?;
-    entrance::command::open(work, command.as_std(), &place.directory);
-    Ok(child)
-}
-
-/// Returns the command, its id, and its processes.
-pub(super) fn start(
-    program: &Program,
-    work: &Attempt,
-    place: &AttemptDir,
-) -> Result<(Child, i32, JobProcesses), Failure> {
-    let child = spawn(program, work, place).map_err(|error| {
-        let failure = if exec_error::is_of_the_program(&error) { Failure::of_job_type } else { Failure::of_worker };
-        failure("spawn", exec_error::describe(&program.path, &error))
-    })?;
-    let pid = child.id().and_then(|pid| i32::try_from(pid).ok()).unwrap_or_default();
-    let processes = JobProcesses::of_command(pid, &place.directory, work.extras.entrance.clone());
-    Ok((child, pid, processes.ok_or_else(|| Failure::of_worker("wait", "the command's process is not in /proc"))?))
-}
-
 impl Running {
     fn start(program: &Program, work: &Attempt, place: &AttemptDir) -> Result<Self, Failure> {
         let (mut child, pid, processes) = start(program, work, place)?;
@@ -271,7 +172,7 @@ impl Running {
         let Self { child, processes, stdout, stderr, .. } = self;
         let stdin = child.stdin.take();
         let input_pipe = stdin.as_ref().and_then(|stdin| nix::sys::stat::fstat(stdin).ok()).map(|stat| stat.st_ino);
-        let file = program.result_name().map(|name| place.scratch(name));
+        let file = program.result_name().map(|name| (place.scratch(name), place.seen(name)));
         let (stdout_state, stderr_state) = (PipeState::default(), PipeState::default());
         let read_stdout = async {
             let stdout = Watched { source: stdout, state: &stdout_state, log: &work.log, stream: Stream::Stdout };
@@ -371,7 +272,7 @@ pub(super) async fn result_in_files(
     place: &AttemptDir,
 ) -> AttemptResult {
     if program.mentions(OUTPUTS) {
-        return output_directory(work, sink, place, (place.scratch("outputs"), place.scratch("outputs"))).await;
+        return output_directory(work, sink, place, place.outputs()).await;
     }
     output_file(sink, place).await
 }

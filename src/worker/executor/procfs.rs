@@ -115,6 +115,21 @@ pub(super) fn pids() -> Vec<i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
+/// The only child of a process that has just started it.
+pub(super) fn child_of(parent: i32) -> Option<i32> {
+    let is_child = |pid: &i32| stat(*pid).is_some_and(|stat| stat.parent == parent);
+    let likely = parent + 1..=newest_pid().unwrap_or(parent);
+    likely.into_iter().find(is_child).or_else(|| pids().into_iter().find(is_child))
+}
+
+/// Kills a process, unless its id has gone to the child of another parent.
+pub(super) fn kill_child(pid: i32, parent: Option<u32>) {
+    if stat(pid).is_some_and(|stat| u32::try_from(stat.parent).ok() == parent) {
+        // Fails if it has ended meanwhile.
+        let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
+    }
+}
+
 /// The id that the kernel gave to the newest process or thread. Ids ascend until they start again at the lowest.
 pub(super) fn newest_pid() -> Option<i32> {
     str::from_utf8(read_line("/proc/sys/kernel/ns_last_pid", &mut [0; 16])?).ok()?.trim().parse().ok()
@@ -162,22 +177,29 @@ pub(super) fn is_stopped(pid: i32) -> bool {
     threads.filter_map(|thread| state(fs::read(thread.path().join("stat")).ok()?)).all(|state| b"TtZX".contains(&state))
 }
 
-/// The inodes that these processes have open for writing on the disk of `near`, or mapped for writing anywhere.
-pub(super) fn written_inodes(pids: &[i32], near: &Path) -> std::io::Result<BTreeMap<u64, Writing>> {
+/// The inodes that these processes have open for writing on the disk of `near`, or mapped for writing anywhere. An overlay
+/// may show another inode than the disk has, so `on_host` finds the files of a sandbox by their paths.
+pub(super) fn written_inodes(
+    pids: &[i32],
+    near: &Path,
+    on_host: impl Fn(&Path) -> Option<PathBuf>,
+) -> std::io::Result<BTreeMap<u64, Writing>> {
     let (device, mut written) = (near.metadata()?.dev(), BTreeSet::new());
+    let inode_on_host = |seen: &Path| Some(on_host(seen)?.symlink_metadata().ok()?.ino());
     for pid in pids.iter().filter(|pid| stat(**pid).is_some_and(|stat| stat.is_live_process)) {
         for link in fs::read_dir(format!("/proc/{pid}/fd"))?.flatten() {
+            let Some(writing) = writing(*pid, &link) else { continue };
+            let path = link.path().read_link().unwrap_or_default();
             // An overlay over several file systems gives its files another device than its directories.
-            let is_near = |file: &fs::Metadata| {
-                file.dev() == device || link.path().read_link().is_ok_and(|path| path.starts_with(near))
-            };
-            let file = link.path().metadata().ok().filter(is_near);
-            written.extend(file.and_then(|file| Some((file.ino(), writing(*pid, &link)?))));
+            let near = || link.path().metadata().ok().filter(|file| file.dev() == device || path.starts_with(near));
+            written.extend(inode_on_host(&path).or_else(|| Some(near()?.ino())).map(|inode| (inode, writing)));
         }
         for mapping in String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/maps"))?).lines() {
             let mut fields = mapping.split_ascii_whitespace();
             if fields.nth(1).is_some_and(|mode| mode.contains('w') && mode.ends_with('s')) {
-                written.extend(fields.nth(2).and_then(|inode| Some((inode.parse().ok()?, Writing::CrashSafe))));
+                let by_path = mapping.find('/').and_then(|start| inode_on_host(Path::new(&mapping[start..])));
+                let inode = by_path.or_else(|| fields.nth(2)?.parse().ok());
+                written.extend(inode.map(|inode| (inode, Writing::CrashSafe)));
             }
         }
     }

@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::extras::ClientVariables;
+use super::sandbox::Sandboxes;
 use crate::machine::share::Share;
 use crate::programs::{rlimits, wasm};
 
@@ -17,7 +19,7 @@ const FILES: &str = "{files}";
 pub(super) const OUTPUTS: &str = "{outputs}";
 
 /// A command that the operator allows.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Program {
     pub path: PathBuf,
     pub arguments: Vec<String>,
@@ -32,6 +34,21 @@ pub struct Program {
     pub has_checkpoints: bool,
     /// Whether the command follows the protocol of [kept processes](super::warm).
     pub keeps_warm: bool,
+    /// Set for a command that runs clients' code.
+    pub sandbox: Option<Sandboxed>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Sandboxed {
+    pub sandboxes: Arc<Sandboxes>,
+    /// Why a sandbox would lack the command's program.
+    pub problem: Option<String>,
+}
+
+impl Sandboxed {
+    pub(super) fn why_not_ready(&self) -> Option<String> {
+        self.problem.clone().or_else(|| self.sandboxes.why_not_ready())
+    }
 }
 
 impl Program {

@@ -350,9 +350,10 @@ impl<'a> Saver<'a> {
     /// The `doubtful` files count as open for writing.
     async fn list(&mut self, pids: Vec<i32>, doubtful: BTreeSet<PathBuf>) -> Result<Listing, String> {
         let ((root, seen_as), disk) = (self.outputs.clone(), self.place.directory.clone());
-        let omitted = self.work.extras.omitted(&seen_as);
+        let (omitted, sandbox) = (self.work.extras.omitted(&seen_as), self.place.sandbox.get().cloned());
         let listing = self.with_stage(move |stage, max_bytes, _| {
-            let written: BTreeMap<u64, Writing> = procfs::written_inodes(&pids, &disk)
+            let on_host = |seen: &Path| sandbox.as_ref()?.on_host(seen);
+            let written: BTreeMap<u64, Writing> = procfs::written_inodes(&pids, &disk, on_host)
                 .map_err(|error| archive::Error::Disk { path: "/proc".into(), error })?;
             let writing =
                 |name: &Path, inode| doubtful.get(name).map(|_| Writing::Plain).or(written.get(&inode).copied());

@@ -37,6 +37,7 @@ fn program(script: &str) -> Program {
     Program {
         has_checkpoints: false,
         keeps_warm: false,
+        sandbox: None,
         path: PathBuf::from("/bin/sh"),
         arguments: ["-c", script, "sh"].map(str::to_owned).to_vec(),
         environment: BTreeMap::from([("PATH".to_owned(), "/usr/bin:/bin".to_owned())]),

@@ -56,7 +56,8 @@ pub(super) struct Job<'a> {
 /// The digest of all that a process has got at its start.
 fn identity(work: &Attempt, warm: &KeepWarm, image: Option<&Image>) -> Digest {
     let secrets: Vec<_> = work.extras.secrets.iter().map(|(name, value)| (name, value.expose())).collect();
-    let all = (warm.digest, &warm.client, secrets, &work.extras.grant.cards, image.map(|image| &image.id));
+    let all =
+        (warm.digest, &warm.client, secrets, &work.extras.grant.cards, &work.extras.view, image.map(|image| &image.id));
     Digest::of(format!("{all:?}").as_bytes())
 }
 

@@ -26,7 +26,7 @@ const MODULE: &str = "module.wasm";
 
 /// Settings for running modules.
 #[derive(Clone, Debug)]
-pub struct Sandbox {
+pub struct WasmLimits {
     /// The worker's program, which has a hidden subcommand for modules.
     pub runner: PathBuf,
     pub memory_bytes: u64,
@@ -35,7 +35,7 @@ pub struct Sandbox {
 }
 
 pub(super) async fn run(
-    sandbox: &Sandbox,
+    sandbox: &WasmLimits,
     work: &Attempt,
     sink: Sink<'_>,
     place: &AttemptDir,
@@ -69,7 +69,7 @@ pub(super) async fn run(
     ended
 }
 
-async fn module(sandbox: &Sandbox, module: &Module) -> Result<Bytes, Failure> {
+async fn module(sandbox: &WasmLimits, module: &Module) -> Result<Bytes, Failure> {
     match module {
         Module::Inline(bytes) => Ok(bytes.clone()),
         Module::Known(digest) => {
@@ -83,7 +83,7 @@ async fn module(sandbox: &Sandbox, module: &Module) -> Result<Bytes, Failure> {
 }
 
 /// Caches the module for later jobs. A failure does not affect this one.
-async fn keep(sandbox: &Sandbox, module: Bytes) {
+async fn keep(sandbox: &WasmLimits, module: Bytes) {
     let modules = sandbox.modules.clone();
     let kept = Tasks::new().spawn_blocking(move || modules.put(&module)).await;
     if let Err(error) = kept.unwrap_or_else(|error| Err(error.into())) {
@@ -91,7 +91,7 @@ async fn keep(sandbox: &Sandbox, module: Bytes) {
     }
 }
 
-fn program(sandbox: &Sandbox, work: &Attempt, place: &AttemptDir) -> Program {
+fn program(sandbox: &WasmLimits, work: &Attempt, place: &AttemptDir) -> Program {
     let args = Args {
         memory_bytes: sandbox.memory_bytes,
         fuel: sandbox.fuel,
@@ -101,6 +101,7 @@ fn program(sandbox: &Sandbox, work: &Attempt, place: &AttemptDir) -> Program {
     Program {
         has_checkpoints: false,
         keeps_warm: false,
+        sandbox: None,
         path: sandbox.runner.clone(),
         arguments: args.to_vec(),
         environment: BTreeMap::new(),

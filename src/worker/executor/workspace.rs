@@ -5,8 +5,8 @@ use std::fs::{self, DirEntry, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ciro_base::files;
@@ -17,7 +17,9 @@ use tokio::sync::{OnceCell, RwLock};
 
 use super::last_save::{self, LastSave};
 use super::orphans;
+use super::sandbox::{self, Sandbox};
 use crate::attempts::running_attempts::{Key, key_in_name};
+use crate::programs::enter::WORK;
 
 /// Extension of directories that could not be removed.
 const KEPT: &str = "left";
@@ -38,6 +40,8 @@ pub(super) struct AttemptDir {
     stop: Arc<AtomicBool>,
     /// Each of these threads holds it for reading.
     writers: Arc<RwLock<()>>,
+    /// Set before a command starts in one.
+    pub sandbox: OnceLock<Arc<Sandbox>>,
 }
 
 /// The note of a running command. Most commands end before it is due, which saves them a file. Until then, a restarted
@@ -109,7 +113,11 @@ impl Workspace {
         let created = tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await;
         // An owner may have removed the workspace to free its space.
         created.or_else(|error| if self.root.exists() { Err(error) } else { files::make_directory(&directory) })?;
-        Ok(AttemptDir { directory, note, stop: Arc::default(), writers: Arc::default() })
+        Ok(AttemptDir { directory, note, stop: Arc::default(), writers: Arc::default(), sandbox: OnceLock::new() })
+    }
+
+    pub(super) fn root(&self) -> &Path {
+        &self.root
     }
 }
 
@@ -131,6 +139,21 @@ impl AttemptDir {
         self.directory.join(name)
     }
 
+    /// The directory, if the command runs in a sandbox.
+    pub fn of_sandbox(&self) -> Option<&Path> {
+        self.sandbox.get().map(|_| self.directory.as_path())
+    }
+
+    /// The path by which a command knows an entry of its directory.
+    pub fn seen(&self, name: &str) -> PathBuf {
+        if self.sandbox.get().is_some() { Path::new(WORK).join(name) } else { self.scratch(name) }
+    }
+
+    /// A command's `outputs`, and the path by which it knows them.
+    pub fn outputs(&self) -> (PathBuf, PathBuf) {
+        (self.scratch("outputs"), self.seen("outputs"))
+    }
+
     /// Runs blocking work that writes into the directory. It outlives this future if that is dropped, so [`Self::leave`]
     /// sets its flag, and waits for it.
     pub async fn write<T: Send + 'static>(
@@ -146,11 +169,16 @@ impl AttemptDir {
     }
 
     pub async fn leave(self) {
-        let Self { directory, note, stop, writers } = self;
+        let Self { directory, note, stop, writers, sandbox } = self;
+        if let Some(sandbox) = sandbox.get() {
+            sandbox.close().await;
+        }
         stop.store(true, Ordering::Relaxed);
         let _alone = writers.write().await;
         let remove = move || {
             clear(&directory);
+            // Most attempts have none. What is left goes at the next start.
+            let _ = remove(&sandbox::private_directory(&directory));
             if let Err(error) = files::remove(&note) {
                 tracing::warn!(path = %note.display(), %error, "cannot remove the stored id of a process group");
             }

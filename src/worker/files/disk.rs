@@ -3,7 +3,7 @@
 //! This module measures, and frees what it can. [`super::disk_room`] decides from the measurement which jobs fit, and how
 //! large the cache may be.
 //!
-//! Invariant: it removes only cached files, images that this worker has pulled, and outputs that a coordinator has just
+//! Invariant: it removes only cached files, clients' caches, images that this worker has pulled, and outputs that a coordinator has just
 //! declared as not needed. The key, reports, last saves and the files of running attempts stay. The copies that saves
 //! make never count against a job.
 
@@ -20,6 +20,7 @@ use ciro_blobs::checkpoint::is_checkpoint;
 use ciro_domain::{Digest, Timestamp};
 use parking_lot::Mutex;
 
+use super::client_caches::{self, ClientCaches};
 use super::job_logs::JobLogs;
 use super::shared_files::SharedFiles;
 use crate::attempts::running_attempts::{Key, key_in_name};
@@ -38,13 +39,14 @@ const FREE_PERCENT: u64 = 6;
 const OUTPUT_KNOWN_MS: u64 = 60_000;
 
 /// The directories with nothing but caches.
-const CACHES: [&str; 3] = ["inputs", "shared", "modules"];
+const CACHES: [&str; 4] = ["inputs", "shared", "modules", client_caches::DIRECTORY];
 
 pub(crate) struct Disk {
     pub data_dir: PathBuf,
     pub limit: Option<u64>,
     pub cache: BlobStore,
     pub shared: Arc<SharedFiles>,
+    pub client_caches: ClientCaches,
     pub outputs: BlobStore,
     pub logs: JobLogs,
     pub containers: Option<ContainerType>,
@@ -89,10 +91,13 @@ impl Disk {
     /// Blocks.
     pub fn measure(&self) {
         let of = |name: &str| tree_bytes(&[self.data_dir.join(name)], u64::MAX).unwrap_or(0);
-        let (attempts, copies) = (self.attempts(), of("checkpoints"));
+        let (mut attempts, copies) = (self.attempts(), of("checkpoints"));
+        let caches = self.client_caches.measure(&Vec::from_iter(attempts.iter().map(|(_, key)| *key)));
+        let own_bytes = attempts.iter().map(|(bytes, _)| bytes).chain(caches.lent.iter().map(|(bytes, _)| bytes));
         let mut usage = DiskUsage {
             cache_bytes: self.cache.used(),
-            jobs_bytes: attempts.iter().map(|(bytes, _)| bytes).sum::<u64>() + copies,
+            client_caches_bytes: caches.idle_bytes,
+            jobs_bytes: own_bytes.sum::<u64>() + copies,
             last_saves_bytes: self.last_saves_bytes(),
             outputs_bytes: self.outputs.used(),
             images_bytes: self.containers.as_ref().map_or(0, |it| it.pulled.bytes()),
@@ -101,12 +106,14 @@ impl Disk {
             for_jobs_bytes: u64::MAX,
         };
         let space = machine::used_and_free_bytes(&self.data_dir);
-        let by_disk = space.map(|(used, free)| {
-            (free + usage.cache_bytes + usage.jobs_bytes).saturating_sub((used + free) / 100 * FREE_PERCENT)
-        });
+        let by_disk = space
+            .map(|(used, free)| (free + usage.of_caches_and_jobs()).saturating_sub((used + free) / 100 * FREE_PERCENT));
         let by_limit = self.limit.map(|limit| limit.saturating_sub(usage.kept_bytes()));
         usage.for_jobs_bytes = by_disk.into_iter().chain(by_limit).min().unwrap_or(u64::MAX);
         self.state.attempts.lock().clone_from(&attempts);
+        for (bytes, key) in &mut attempts {
+            *bytes += caches.lent.iter().filter(|(_, keys)| keys.contains(key)).map(|(lent, _)| lent).sum::<u64>();
+        }
         let mut measured = self.state.measured.lock();
         // After the first measurement beyond the limit, the cache and the rest get their chance to shrink.
         let excess = usage.excess().min(measured.usage.excess()).saturating_sub(copies);
@@ -139,6 +146,10 @@ impl Disk {
         let step = move || {
             disk.shared.make_room(0);
             disk.measure();
+            let usage = disk.measured().usage;
+            if disk.client_caches.free(usage.of_caches_and_jobs().saturating_sub(usage.for_jobs_bytes)) > 0 {
+                disk.measure();
+            }
         };
         let _ = Tasks::new().spawn_blocking(step).await;
     }
@@ -172,6 +183,8 @@ impl Cleaner {
         let Disk { shared, cache, .. } = &*self.disk;
         shared.sweep(Duration::ZERO);
         cache.digests().iter().for_each(|digest| cache.discard(digest));
+        let disk = Arc::clone(&self.disk);
+        let _ = Tasks::new().spawn_blocking(move || disk.client_caches.free(u64::MAX)).await;
         self.free(u64::MAX).await;
         self.disk.measure_and_shrink().await;
     }

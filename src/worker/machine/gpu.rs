@@ -19,7 +19,7 @@ use tokio::sync::watch::Sender;
 use tracing::{info, warn};
 
 use super::Gauge;
-pub(crate) use nvidia_smi::{cuda_version, detect};
+pub(crate) use nvidia_smi::{cuda_version, detect, device_number, tool_path};
 
 /// The variable that limits a CUDA program to some cards.
 pub(crate) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";

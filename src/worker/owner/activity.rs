@@ -33,6 +33,8 @@ pub(crate) struct Activity {
     pub unavailable: Vec<UnavailableType>,
     /// Why GPUs are not offered.
     pub gpu_problems: Vec<String>,
+    /// Why directories of `worker.offer_dirs` are not offered.
+    pub directory_problems: Vec<String>,
     /// Why the machine may suspend although the owner does not want that.
     pub awake_problem: Option<String>,
     /// For each job type, the leader's last pause of this worker for one client, and when it ends.

@@ -64,7 +64,10 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct DiskUsage {
     pub cache_bytes: u64,
-    /// The directories and checkpoints of running jobs.
+    /// Of the clients' caches that no job has now.
+    #[serde(default)]
+    pub client_caches_bytes: u64,
+    /// The directories, checkpoints and caches of running jobs.
     pub jobs_bytes: u64,
     #[serde(default)]
     pub last_saves_bytes: u64,
@@ -79,7 +82,11 @@ pub struct DiskUsage {
 
 impl DiskUsage {
     pub fn total(&self) -> u64 {
-        self.cache_bytes + self.jobs_bytes + self.kept_bytes()
+        self.of_caches_and_jobs() + self.kept_bytes()
+    }
+
+    pub(crate) fn of_caches_and_jobs(&self) -> u64 {
+        self.cache_bytes + self.client_caches_bytes + self.jobs_bytes
     }
 
     /// What neither running jobs nor the cache have.

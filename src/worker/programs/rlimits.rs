@@ -4,6 +4,8 @@
 //! subcommand of this program, which sets them and then calls `exec`. It also starts a session, so that the command has
 //! no terminal. That costs a second `exec`, so commands without limits come this way only if the worker has a terminal.
 //!
+//! For a command in a sandbox, the subcommand [enters](super::enter) that.
+//!
 //! If that fails, the cause is this machine and not the job. Since the job could produce the same exit code and
 //! standard error, such a message begins with a token that the job does not get to know.
 //!
@@ -17,7 +19,7 @@ use std::process::{Command, ExitCode};
 use nix::sched::{CpuSet, sched_setaffinity};
 use nix::sys::resource::{Resource, setrlimit};
 
-use super::exec_error;
+use super::{enter, exec_error};
 
 /// Name of the hidden subcommand.
 pub const SUBCOMMAND: &str = "run-limited";
@@ -46,6 +48,9 @@ pub struct Args {
     pub cgroup: Option<PathBuf>,
     #[arg(long)]
     pub low_priority: bool,
+    /// The first process of the sandbox that it enters.
+    #[arg(long)]
+    pub sandbox: Option<i32>,
     /// First word of the error message if the command could not be started.
     #[arg(long)]
     pub token: u64,
@@ -61,14 +66,18 @@ impl Args {
 
     /// The arguments with which this program runs `program` within these limits.
     pub fn wrap(&self, program: &Path, arguments: &[String]) -> Vec<String> {
+        [&self.options()[..], &[program.to_string_lossy().into_owned()], arguments].concat()
+    }
+
+    /// The words before the command.
+    fn options(&self) -> Vec<String> {
         let mut all = vec![SUBCOMMAND.to_owned(), "--token".to_owned(), self.token.to_string()];
         let limits =
             [("--memory-bytes", self.memory_bytes), ("--cpu-secs", self.cpu_secs), ("--file-bytes", self.file_bytes)];
         for (flag, limit) in limits {
             all.extend(limit.into_iter().flat_map(|limit| [flag.to_owned(), limit.to_string()]));
         }
-        all.extend(["--".to_owned(), program.to_string_lossy().into_owned()]);
-        all.extend_from_slice(arguments);
+        all.push("--".to_owned());
         all
     }
 }
@@ -76,6 +85,11 @@ impl Args {
 /// Adds options to arguments from [`Args::wrap`], after the token.
 pub(crate) fn add_options(arguments: &mut Vec<String>, options: Vec<String>) {
     arguments.splice(3..3, options);
+}
+
+/// Lets the command in arguments from [`Args::wrap`] run in the sandbox with this first process.
+pub(crate) fn enter_sandbox(arguments: &mut Vec<String>, first_pid: i32) {
+    add_options(arguments, vec![format!("--sandbox={first_pid}")]);
 }
 
 /// Whether these are arguments from [`Args::wrap`].
@@ -92,19 +106,34 @@ pub fn not_run<'a>(arguments: &[String], said: &'a str) -> Option<&'a str> {
     }
 }
 
-/// Replaces this process by the command. Returns only if that fails.
-pub fn become_command(args: &Args) -> (ExitCode, String) {
-    (ExitCode::from(NOT_RUN), format!("{}: {}", args.token, attempt(args)))
+/// Replaces this process by the command, or runs that in its sandbox. Returns the exit code, and the message of a failure.
+pub fn become_command(args: &Args) -> (ExitCode, Option<String>) {
+    let entered = nix::unistd::setsid()
+        .map_err(|error| format!("start a session: {error}"))
+        .and_then(|_| enter_share(args).map_err(|error| format!("enter the offered share of the machine: {error}")));
+    let ended = entered.and_then(|()| match args.sandbox {
+        Some(first_pid) => run_in_sandbox(args, first_pid),
+        None => Err(limit_and_exec(args)),
+    });
+    match ended {
+        Ok(code) => (ExitCode::from(code), None),
+        Err(why) => (ExitCode::from(NOT_RUN), Some(format!("{}: {why}", args.token))),
+    }
 }
 
-/// Starts a session, sets the limits and calls `exec`. Returns the error.
-fn attempt(args: &Args) -> String {
-    if let Err(error) = nix::unistd::setsid() {
-        return format!("start a session: {error}");
-    }
-    if let Err(error) = enter_share(args) {
-        return format!("enter the offered share of the machine: {error}");
-    }
+fn run_in_sandbox(args: &Args, first_pid: i32) -> Result<u8, String> {
+    enter::join(first_pid).map_err(|error| format!("enter the sandbox: {error}"))?;
+    // This process could start no other one within the limits.
+    let limiter = args.is_limited().then(|| [enter::WORKER.to_owned()].into_iter().chain(args.options()));
+    let words = Vec::from_iter(limiter.into_iter().flatten().map(OsString::from).chain(args.command.clone()));
+    let (program, arguments) = words.split_first().ok_or("no command")?;
+    let not_run = |error| format!("run {}", exec_error::describe(Path::new(program), &error));
+    let command = enter::start(program, arguments, args.is_limited()).map_err(not_run)?;
+    enter::follow(command).map_err(|error| format!("wait for the command: {error}"))
+}
+
+/// Returns the error.
+fn limit_and_exec(args: &Args) -> String {
     let limits = [
         (Resource::RLIMIT_AS, args.memory_bytes),
         (Resource::RLIMIT_CPU, args.cpu_secs),

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Settings, limits, range};
+use super::{Settings, limits, range, sandbox};
 use crate::config::{self, Layered};
-use crate::executor::{Action, ClientVariables, Program};
+use crate::executor::{Action, ClientVariables, Program, Sandboxed, Sandboxes};
 use crate::programs::exec_error;
 
-/// The default search path for programs, which `env` can replace.
-pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+pub const PATH: &str = crate::executor::PATH;
 
 const STOP_GRACE_MAX_SECS: u64 = 300;
 
@@ -46,10 +46,15 @@ pub(super) fn program(
     job: &config::Job,
     name: &str,
     arguments: &[String],
+    sandboxes: &Arc<Sandboxes>,
 ) -> Result<Program, config::Error> {
     let environment = environment(job);
     let path = find(name, environment.get("PATH").map_or(PATH, String::as_str))
         .map_err(|problem| layered.refuse(format!("jobs.{kind}.command"), problem))?;
+    let sandbox = job.runs_client_code.then(|| Sandboxed {
+        sandboxes: Arc::clone(sandboxes),
+        problem: sandbox::check_program(layered, kind, &path).err(),
+    });
     let permanent_exit_codes = job.permanent_exit_codes.clone();
     let (path, arguments) = limits::wrapped(layered, kind, job, path, arguments)?;
     let stop_grace = stop_grace(layered, kind, job)?;
@@ -58,7 +63,7 @@ pub(super) fn program(
         secrets: job.client_secrets.clone(),
         takes_any: job.runs_client_code,
     };
-    Ok(Program {
+    let mut program = Program {
         path,
         arguments,
         environment,
@@ -67,7 +72,12 @@ pub(super) fn program(
         client,
         has_checkpoints: job.checkpoints,
         keeps_warm: job.keep_warm,
-    })
+        sandbox,
+    };
+    if job.runs_client_code {
+        program.detach_from_terminal();
+    }
+    Ok(program)
 }
 
 pub(super) fn stop_grace(layered: &Layered, kind: &str, job: &config::Job) -> Result<Duration, config::Error> {

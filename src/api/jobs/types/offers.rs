@@ -14,6 +14,7 @@ use ciro_base::wire::proto::mesh::v1::{TypeTerms, WorkerTerms};
 use ciro_domain::Price;
 use ciro_domain::jobs::checkpoints;
 use ciro_domain::jobs::container::ARCHITECTURE;
+use ciro_domain::jobs::sandbox::DIRECTORIES_MAX;
 use ciro_domain::money::metering::{self, HourlyPrices};
 use ciro_domain::workers::worker::{Capabilities, Worker};
 use serde::Serialize;
@@ -52,6 +53,11 @@ pub(super) struct WorkerOffer<'a> {
     runs: bool,
     /// Their owners allow SSH into jobs of this type.
     ssh: bool,
+    /// A job of this type has its own view of the worker: in a sandbox or a container.
+    own_view: bool,
+    /// The directories that such a job sees, if it has a token and the cluster is closed.
+    #[schema(value_type = Vec<String>)]
+    directories: Vec<&'a str>,
     hourly_prices: OfferedPrices,
     /// What a bid has beside the hourly prices, without a price for the size of the input.
     #[schema(value_type = Option<String>)]
@@ -113,12 +119,15 @@ impl<'a> WorkerOffer<'a> {
         let images = accepted.map_or(&[][..], |accepted| fitting(&accepted.images));
         let fixed_price = terms.and_then(|terms| wire::price_from_bytes(terms.fixed_price.as_ref()?));
         let has_only_fixed_price = self.hourly_prices == OfferedPrices::default() && fixed_price > Some(Price(0));
+        let own_view = has.gives_own_view(kind);
         Self {
             ready,
             images,
             metered: self.metered && !has_only_fixed_price,
             runs: self.runs && (!images.is_empty() || has.has_feature(&checkpoints::feature_of(kind))),
             ssh: has.allows_ssh(kind),
+            own_view,
+            directories: has.directories().filter(|_| own_view).take(DIRECTORIES_MAX).collect(),
             fixed_price,
             checkpoint_bytes: terms.map(|terms| terms.checkpoint_bytes),
             max_run_secs: terms.map(|terms| terms.max_run_secs),

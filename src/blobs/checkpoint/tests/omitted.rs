@@ -5,7 +5,7 @@ use crate::archive::ENTRIES_MAX;
 
 impl Job {
     fn with_shared_data(is_run: bool) -> Self {
-        let omitted = Omitted { shared: vec!["/work/data".into()], is_run };
+        let omitted = Omitted { shared: vec!["/work/data".into()], is_run, ..Omitted::default() };
         Self { omitted, ..Self::new(tempdir().unwrap(), Duration::ZERO) }
     }
 

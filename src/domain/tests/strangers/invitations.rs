@@ -1,4 +1,4 @@
-//! A person's invitation works once and can be taken back, and only known clients run their code without a sandbox.
+//! A person's invitation works once and can be taken back, and only known clients run their code on a worker's system.
 
 use super::*;
 use crate::Digest;
@@ -81,7 +81,7 @@ fn one_command_takes_back_all_that_a_person_got_however_long_ago() {
 }
 
 #[test]
-fn a_type_without_a_sandbox_gets_only_jobs_with_a_token_in_a_closed_cluster() {
+fn a_type_for_clients_code_gets_only_jobs_with_a_token_in_a_closed_cluster() {
     let mut lab = lab();
     let mut offer = registration(3);
     if let Command::RegisterWorker { capabilities, .. } = &mut offer {
@@ -108,7 +108,7 @@ fn a_type_without_a_sandbox_gets_only_jobs_with_a_token_in_a_closed_cluster() {
 }
 
 #[test]
-fn a_type_without_a_sandbox_takes_any_variable_only_from_its_level_on_and_on_a_worker_that_says_so() {
+fn a_type_for_clients_code_takes_any_variable_only_from_its_level_on_and_on_a_worker_that_says_so() {
     let mut lab = lab();
     lab.must(Command::RaiseLevel { to: 7 });
     let client_code = WorkerExtension::RunsClientCode(vec![fixtures::spec().kind]);
@@ -136,4 +136,40 @@ fn a_type_without_a_sandbox_takes_any_variable_only_from_its_level_on_and_on_a_w
     assert_eq!(fixture::reread(&lab.0).worker(worker(new)), lab.0.worker(worker(new)));
     assert_eq!([older, sandboxed].map(|n| lab.award(job(1), n)), [refused; 2]);
     assert_eq!([1, 2, 3].map(|n| lab.award(job(n), new)), [Ok(1), refused, refused]);
+}
+
+#[test]
+fn from_level_9_clients_code_needs_a_sandbox_and_a_directory_a_worker_that_offers_it() {
+    use crate::jobs::sandbox::{FEATURE, Needs};
+
+    let mut lab = lab();
+    (7..=crate::basics::feature_level::RUNS).for_each(|to| lab.must(Command::RaiseLevel { to }));
+    let (older, sandboxed, with_nas) = (2, 3, 4);
+    for (n, features) in [(older, vec!["logs"]), (sandboxed, vec![FEATURE]), (with_nas, vec![FEATURE, "dir:/nas"])] {
+        let mut offer = registration(n);
+        if let Command::RegisterWorker { capabilities, .. } = &mut offer {
+            let features = WorkerExtension::Features(features.into_iter().map(str::to_owned).collect());
+            capabilities.extensions = [features, WorkerExtension::RunsClientCode(vec![fixtures::spec().kind])].into();
+        }
+        lab.must(offer);
+    }
+    let submit = |n, directory: Option<&str>| {
+        let mut spec = fixtures::spec();
+        let needs = directory.map(|path| Needs { directories: [path.to_owned()].into(), fresh_cache: false });
+        needs.into_iter().for_each(|needs| spec.set_extension(JobExtension::Sandbox(needs.into())));
+        let Command::Submit(mut submit) = fixture::submit(job(n), spec, fixtures::INPUT) else { panic!() };
+        submit.source = Source::Client(ClientId::of("ben"));
+        Command::Submit(submit)
+    };
+    lab.must(submit(1, None));
+    assert_eq!(lab.award(job(1), older), Ok(1));
+
+    lab.must(Command::RaiseLevel { to: crate::basics::feature_level::LEVEL_9 });
+    [submit(2, None), submit(3, Some("/nas/set")), submit(4, Some("/nasa"))].into_iter().for_each(|it| lab.must(it));
+    let refused = Err("worker_not_available");
+    assert_eq!([older, sandboxed].map(|n| lab.award(job(2), n)), [refused, Ok(1)]);
+    assert_eq!(
+        [(3, sandboxed), (4, with_nas), (3, with_nas)].map(|(j, n)| lab.award(job(j), n)),
+        [refused, refused, Ok(1)]
+    );
 }

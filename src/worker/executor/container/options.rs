@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use ciro_blobs::outputs::PROJECT;
 use ciro_domain::files::is_variable_name;
 use ciro_domain::jobs::container::Container;
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
@@ -18,6 +19,8 @@ use super::engine::EngineSettings;
 use super::images::Image;
 use super::info::Info;
 use crate::executor::environment;
+use crate::executor::own_view::{self, CACHE};
+use crate::executor::workspace::AttemptDir;
 use crate::executor::{Attempt, Failure, progress};
 use crate::machine::cgroup::weight;
 
@@ -135,7 +138,11 @@ impl Creation<'_> {
     }
 
     fn mounts(&self) -> Vec<String> {
-        let own = [("/tmp".to_owned(), None), (WORK.to_owned(), Some(self.mounted.to_owned()))];
+        let on_disk = own_view::temporary_directories(self.mounted).map(|(seen, own)| (seen.to_owned(), Some(own)));
+        let mut own = if self.work.extras.is_run { on_disk.into() } else { vec![("/tmp".to_owned(), None)] };
+        let copied = self.writable.mounts.iter().filter(|(path, _)| own.iter().all(|(own, _)| own != path));
+        own = copied.cloned().chain(own.clone()).collect();
+        own.push((WORK.to_owned(), Some(self.mounted.to_owned())));
         let option = |(path, copy): &(String, Option<PathBuf>)| match copy {
             Some(copy) => format!("--volume={}:{path}:Z", copy.display()),
             None => format!("--tmpfs={path}:rw,exec,nosuid,nodev,mode=1777"),
@@ -147,7 +154,19 @@ impl Creation<'_> {
             .iter()
             .map(|(name, tree)| format!("--volume={}:{WORK}/{name}:ro,z", tree.path().display()));
         let ssh = self.ssh_copy.map(|copy| format!("--volume={}:{SSH_DIRECTORY}:ro,z", copy.display()));
-        self.writable.mounts.iter().chain(&own).map(option).chain(shared).chain(ssh).collect()
+        let mounts = own.iter().map(option);
+        mounts.chain(shared).chain(ssh).chain(self.own_view()).collect()
+    }
+
+    /// The lab's directories are not labelled for SELinux, which would change the owner's files.
+    fn own_view(&self) -> Vec<String> {
+        let extras = &self.work.extras;
+        let cache = extras.view.cache.iter().map(|cache| format!("--volume={}:{WORK}/{CACHE}:z", cache.0.display()));
+        let offered = extras.view.offered.iter().map(|path| format!("--volume={path}:{path}:ro"));
+        let second_name = extras.view.second_name().map(|name| {
+            format!("--volume={}:{WORK}/{OUTPUTS}/{name}:Z", self.mounted.join(OUTPUTS).join(PROJECT).display())
+        });
+        cache.chain(offered).chain(second_name).collect()
     }
 
     fn workdir(&self) -> &str {
@@ -160,6 +179,9 @@ impl Creation<'_> {
     fn variables(&self) -> Vec<String> {
         let extras = &self.work.extras;
         let defaults = environment::defaults(self.work).chain(["USER", "LOGNAME"].map(|name| (name, USER.to_owned())));
+        // An image may have a model in its own home.
+        let of_cache = own_view::cache_variables().filter(|_| extras.has_runner() && self.writable.home.is_none());
+        let defaults = defaults.chain(of_cache);
         let is_unset = |name: &str| self.image.config.variable(name).is_none() && !extras.secrets.contains_key(name);
         let mut all: BTreeMap<&str, String> =
             defaults.filter(|(name, _)| is_unset(name)).collect::<BTreeMap<&'static str, _>>();
@@ -176,6 +198,20 @@ impl Creation<'_> {
         let file = (!extras.secrets.is_empty()).then(|| format!("--env-file={}", self.secrets_file.display()));
         file.into_iter().chain(all.into_iter().map(|(name, value)| format!("--env={name}={value}"))).collect()
     }
+}
+
+/// Makes what a run or a function has beside its files, in the directory that is mounted.
+pub async fn make_own_directories(work: &Attempt, place: &AttemptDir, mounted: PathBuf) -> std::io::Result<()> {
+    if !work.extras.has_runner() && !work.extras.is_run {
+        return Ok(());
+    }
+    let view = work.extras.view.clone();
+    let make = move |_: &_| {
+        own_view::make_directories(&mounted, &view)?;
+        let cache = view.cache.iter().filter(|_| geteuid().is_root());
+        cache.into_iter().try_for_each(|cache| std::os::unix::fs::lchown(&cache.0, Some(NOBODY), Some(NOBODY)))
+    };
+    place.write(make).await?
 }
 
 /// The worker's own user and group, so that it can read and remove what the container writes. Never root.

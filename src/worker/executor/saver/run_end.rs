@@ -44,6 +44,7 @@ impl Saver<'_> {
             source: self.outputs.0.strip_prefix(&workspace).unwrap_or(&self.outputs.0).to_owned(),
             seen_as: self.outputs.1.clone(),
             shared: extras.omitted(&self.outputs.1).shared,
+            second_name: extras.view.second_name().map(str::to_owned),
             is_of_container: extras.container.is_some(),
             file_max_bytes: extras.file_max_bytes,
             end: End::default(),

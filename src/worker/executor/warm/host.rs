@@ -61,7 +61,7 @@ impl Host {
     /// After an exit with 0, waits for the processes that may still write the result. `stdout` has ended.
     pub async fn until_result_is_whole(&mut self, stdout: &PipeState, place: &AttemptDir) -> Result<(), Failure> {
         let Self::Command { program, processes, .. } = self else { return Ok(()) };
-        let file = program.result_name().map(|name| place.scratch(name));
+        let file = program.result_name().map(|name| (place.scratch(name), place.seen(name)));
         let background = Background { processes, stdout, file, input_pipe: None, grace: program.stop_grace };
         background.wait().await.map_err(process::incomplete)
     }

@@ -28,7 +28,8 @@ use crate::executor::container::kept::{Image, Live};
 use crate::executor::output::{Sink, Taken};
 use crate::executor::pipes::{self, PipeState, Watched};
 use crate::executor::workspace::AttemptDir;
-use crate::executor::{Attempt, AttemptResult, Extras, Failure, InputSource, Process, SharedTree, process};
+use crate::executor::{Attempt, AttemptResult, Extras, Failure, InputSource, Process, SharedTree, launch, process};
+use crate::files::client_caches::ClientCache;
 use crate::files::job_logs::{AttemptLog, Stream};
 
 /// A process lives this much longer than its first job may take. It gets no job that could outlast that.
@@ -43,6 +44,7 @@ pub(super) struct Kept {
     pub host: Host,
     /// They stay on disk as long as the process.
     pub trees: Vec<(String, Arc<SharedTree>)>,
+    _cache: Option<Arc<ClientCache>>,
     pub ends_at: Instant,
     pub jobs: u64,
     /// The run time of its last job.
@@ -156,6 +158,7 @@ impl Kept {
             key: first.key,
             ends_at: began + first.timeout,
             trees: first.extras.shared_trees,
+            _cache: first.extras.view.cache,
             stdout: BufReader::new(stdout),
             jobs: 0,
             last_job: Duration::ZERO,
@@ -273,9 +276,9 @@ async fn launch(
         }
         (Process::Command(program), _) => {
             let program = program.within(&first.extras.share).into_owned();
-            process::unless_stopped(process::lay_out(&program, first, place), stopped).await?;
+            process::unless_stopped(launch::lay_out(&program, first, place), stopped).await?;
             let killed_before = first.extras.share.killed_for_memory();
-            let (child, pid, processes) = process::start(&program, first, place).map_err(AttemptResult::Failed)?;
+            let (child, pid, processes) = launch::start(&program, first, place).map_err(AttemptResult::Failed)?;
             // Without the note, a restarted worker finds the processes by their environment.
             let _ = place.note_group(pid).await;
             Ok((child, Host::Command { program, processes, killed_before }))

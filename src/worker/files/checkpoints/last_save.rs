@@ -22,7 +22,7 @@ use ciro_domain::jobs::project_run::RESULT_MAX;
 
 use super::{Answer, Checkpoints, FAILURES_MAX, NOTICE_FAILURES_MAX, Offer, within_limit};
 use crate::attempts::running_attempts::Key;
-use crate::executor::{Ended, LastSave};
+use crate::executor::{Ended, LastSave, tree_bytes};
 use crate::owner::status::KeptSave;
 
 /// The pause between two offers of a kept save. It grows by as much for each [`KEPT_PER_PAUSE`] of them.
@@ -88,6 +88,14 @@ impl Delivery {
         }
     }
 
+    /// A smaller save may be the run's result too, which must not change.
+    async fn has_large_temporary_files(&self) -> bool {
+        let directory = [self.save.temporary_files()];
+        let is_large = self.archive.as_ref().is_none_or(|it| it.size() > RESULT_MAX) || self.save.drops_temporary;
+        let has_any = move || tree_bytes(&directory, READ_BYTES).is_ok_and(|bytes| bytes >= READ_BYTES);
+        is_large && Tasks::new().spawn_blocking(has_any).await.unwrap_or(false)
+    }
+
     /// With a `trouble`, the cluster only notes that this worker keeps the save.
     fn request(&self, trouble: Option<&str>) -> SaveCheckpoint {
         let ((job, attempt), end) = (self.save.key, self.save.record.end);
@@ -117,6 +125,19 @@ impl Checkpoints {
 
     /// Offers the save until the cluster has it, or knows that this worker keeps it.
     pub async fn deliver(&self, delivery: &mut Delivery, outputs: &BlobStore) -> Delivered {
+        let mut delivered = self.offer_until_answered(delivery, outputs).await;
+        // The temporary files go only if that lets the cluster take the others.
+        for drops_temporary in [true, false] {
+            if !matches!(delivered, Delivered::Kept(_)) || !delivery.has_large_temporary_files().await {
+                break;
+            }
+            (delivery.save.drops_temporary, delivery.archive, delivery.offer) = (drops_temporary, None, None);
+            delivered = self.offer_until_answered(delivery, outputs).await;
+        }
+        delivered
+    }
+
+    async fn offer_until_answered(&self, delivery: &mut Delivery, outputs: &BlobStore) -> Delivered {
         loop {
             match self.offer_once(delivery, outputs).await {
                 Delivered::Interrupted if !self.is_stopping.load(Ordering::Relaxed) => {}

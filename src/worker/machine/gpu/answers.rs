@@ -59,6 +59,11 @@ pub(super) fn cuda_version(header: &str) -> Option<Version> {
     header.split_once("CUDA")?.1.split_once("Version:")?.1.split_whitespace().next()?.parse().ok()
 }
 
+/// Finds the line `Minor Number : 3` in the report on one card.
+pub(super) fn device_number(report: &str) -> Option<u32> {
+    report.split_once("Minor Number")?.1.lines().next()?.split_once(':')?.1.trim().parse().ok()
+}
+
 /// Parses one percentage per line. Returns the average in permille, over the cards that report one.
 pub(super) fn load_permille(answer: &str) -> Option<u32> {
     let percent = |line: &str| line.trim().parse::<u32>().ok().filter(|percent| *percent <= 100);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
 use std::os::unix::process::CommandExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -31,6 +31,17 @@ const ANSWER_MAX: u64 = 64 * 1024;
 
 fn tool() -> &'static str {
     if Path::new(WSL_TOOL).exists() { WSL_TOOL } else { TOOL }
+}
+
+/// Where the tool is installed.
+pub fn tool_path() -> Option<PathBuf> {
+    let directories = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&directories).map(|directory| directory.join(tool())).find(|path| path.is_file())
+}
+
+/// The N in the card's `/dev/nvidiaN`. `None` if it has no such device.
+pub fn device_number(id: &str) -> Option<u32> {
+    answers::device_number(&run(tool(), &["--query", &format!("--id={id}")], DETECT_LIMIT).ok()?)
 }
 
 /// The cards; none if the tool is not installed.

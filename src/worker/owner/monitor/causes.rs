@@ -52,7 +52,8 @@ pub(super) fn of_types(activity: &Activity, now: Instant) -> Vec<Cause> {
     let pauses = activity.pauses.values().filter(|(_, until)| *until > now);
     let paused = pauses.map(|(pause, until)| of_pause(pause, until.saturating_duration_since(now)));
     let gpus = activity.gpu_problems.iter().map(|problem| Cause::new("gpu_unavailable", problem));
-    details.map(|detail| Cause::new("type_unavailable", detail)).chain(gpus).chain(paused).collect()
+    let directories = activity.directory_problems.iter().map(|problem| Cause::new("directory_unavailable", problem));
+    details.map(|detail| Cause::new("type_unavailable", detail)).chain(gpus).chain(directories).chain(paused).collect()
 }
 
 fn of_pause(Pause { r#type: kind, failures, last_job, .. }: &Pause, left: Duration) -> Cause {
