@@ -239,7 +239,7 @@ container_engine() {
   return 1
 }
 
-# Python functions and the lines of ciro-sh run with this machine's programs. That is no sandbox: a client can do all that this user can.
+# Python functions and the lines of ciro-sh run with this machine's programs. They get no sandbox, so that this works everywhere: a client can do all that this user can.
 allow_functions() {
   printf '\n[jobs.ciro_sh]\ncommand = ["sh", "{input}", "{files}", "{outputs}"]\nssh = true\n' >>"$RUN/worker.toml"
   python3 - >>"$RUN/worker.toml" <<'PYTHON'

@@ -87,7 +87,7 @@ case ${1:-} in
   check) use_tools && check ;;
   test)
     PROFILE=debug
-    PATH=$PATH:/usr/sbin need_tools git nginx ssh:openssh-client
+    PATH=$PATH:/usr/sbin need_tools git nginx ssh:openssh-client bwrap:bubblewrap slirp4netns setpriv:util-linux pgrep:procps
     use_tools
     use_programs
     # As after an installation. Without that, each of the tests' many processes would compile the package again.

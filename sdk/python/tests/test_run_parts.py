@@ -15,9 +15,10 @@ from run_user import read, write
 from ciro import CiroError
 from ciro._amounts import Currency
 from ciro._functions.job_options import COMMAND
-from ciro._runs import command_line, digests, parcel, placement, selection
+from ciro._runs import command_line, digests, gpu_variable, parcel, placement, selection
 from ciro._runs.directory import drafts_in, place, record_in
 from ciro._runs.money import Funds
+from ciro._runs.own_view import Lab
 from ciro._runs.screen import Filter, plain
 from ciro._runs.unpacking import Draft
 
@@ -41,8 +42,8 @@ def root(tmp_path, monkeypatch):
 
 def selected(root, *words, data=(), exclude=(), is_private=True):
     given = [selection.data_of(option, root) for option in data]
-    named = command_line.place(command_line.parse(["true", *words]), root, given).named
-    found = selection.select(root, named, given, exclude, is_private)
+    named = command_line.place(command_line.parse(["true", *words]), root, given, Lab()).named
+    found = selection.select(root, named, given, exclude, is_private, Lab())
     names = [[selection.shown(it.name) for it in tree if it.is_file()] for tree in (found.code, *found.data.values())]
     return (
         sorted(names[0]),
@@ -109,10 +110,10 @@ def test_the_home_directory_is_no_project(root, monkeypatch):
 
 
 def test_a_command_gets_paths_that_work_on_the_worker(root, capsys):
-    write(root, {"a.py": "", "go.sh": "export CUDA_VISIBLE_DEVICES=1"})
+    write(root, {"a.py": ""})
 
     def placed(*words):
-        return " ".join(command_line.place(command_line.parse(words), root, []).words)
+        return " ".join(command_line.place(command_line.parse(words), root, [], Lab()).words)
 
     assert placed("A=1", "uv", "run", "a.py", "x=1") == "python a.py x=1"
     assert (
@@ -120,12 +121,42 @@ def test_a_command_gets_paths_that_work_on_the_worker(root, capsys):
     )
     assert placed("cat", "/dev/null", "../results", "https://a/b", "/") == "cat /dev/null ../results https://a/b /"
     assert not capsys.readouterr().err
-    placed("bash", "go.sh", f"{root.parent}/new")
-    assert re.search("(?s)new does not come back.*go.sh sets CUDA_VISIBLE_DEVICES", capsys.readouterr().err)
-    refused = [["a.py"], ["python a.py"], ["A=1"], ["cp", "../../x"], ["sh", "-c", "CUDA_VISIBLE_DEVICES=0 x"]]
+    placed("cat", "/opt/new")
+    assert "new does not come back" in capsys.readouterr().err
+    refused = [["a.py"], ["python a.py"], ["A=1"], ["cp", "../../x"]]
     for words in refused:
         with pytest.raises(CiroError):
             placed(*words)
+
+
+def test_the_paths_of_the_lab_are_found_in_words_variables_and_links(root):
+    lab = Lab(("/nas", "/nas/deep", "/data set"), has_own_views=True, shows_only_system=True)
+
+    def needed(*words):
+        return lab.needs_for(command_line.place(command_line.parse(words), root, [], lab).of_lab).directories
+
+    assert needed("cat", "--in=/nas/deep/a", "/data set/b") == ["/data set", "/nas/deep"]
+    assert needed("A=x:/nas", "true") == needed("sh", "-c", "wc </nas/a|sort") == ["/nas"]
+    assert needed("sh", "-c", "ls /nasa a/nas https://nas/a /nas/../etc") == []
+    with pytest.raises(CiroError, match="no worker offers /other/set"):
+        needed("cat", "/other/set")
+    (root / "data").symlink_to("/nas/set")
+    (root / "skipped").symlink_to("/nas/set")
+    assert selection.select(root, [], [], ["skipped"], True, lab).links == {"project/data": "/nas/set"}
+
+
+def test_the_variable_of_gpus_may_name_only_those_of_a_run_with_its_own_view(root, capsys):
+    def check(line, gpus, has_own_views=True):
+        return gpu_variable.check(["sh", "-c", line], {}, [], gpus, has_own_views)
+
+    assert check("CUDA_VISIBLE_DEVICES=1,0 x", 2) and check("CUDA_VISIBLE_DEVICES=$n x", 1) and not check("x", 1)
+    assert check("CUDA_VISIBLE_DEVICES=0 3d-train", 1) and check("CUDA_VISIBLE_DEVICES= x", 0)
+    for refused in [("CUDA_VISIBLE_DEVICES=1 x", 1), ("CUDA_VISIBLE_DEVICES=0 x", 1, False)]:
+        with pytest.raises(CiroError, match="the command sets"):
+            check(*refused)
+    write(root, {"a.py": "os.environ['CUDA_VISIBLE_DEVICES'] = '0, 2'"})
+    assert gpu_variable.check([], {}, [root / "a.py"], 1, True)
+    assert "none with the number 2" in capsys.readouterr().err
 
 
 def test_another_python_than_our_own_is_refused(tmp_path):
@@ -138,7 +169,9 @@ def test_another_python_than_our_own_is_refused(tmp_path):
 def test_unchanged_files_are_read_once_and_any_change_is_seen(root, monkeypatch):
     def digests_and_reads():
         pieces = [
-            it for it in parcel.pieces_of(selection.select(root, [], [], [], True), [], 1 << 30) if "data" in it.name
+            it
+            for it in parcel.pieces_of(selection.select(root, [], [], [], True, Lab()), [], 1 << 30)
+            if "data" in it.name
         ]
         unread = [piece for piece in pieces if not piece.recall()]
         for piece in unread:

@@ -63,7 +63,6 @@ class Invitation:
 
     def request(self) -> bytes:
         """The body of POST /access/login. This account's key lets it use the invitation again, and nobody else."""
-        refuse_beside_client_code()
         path = login_path().with_suffix(".key")
         if not path.exists():
             _create(path, os.urandom(32))
@@ -141,13 +140,6 @@ def _urls(nodes: io.BytesIO) -> list[str]:
     if not urls:
         raise CiroError("invalid_invitation", "the invitation has no URL", "Its operator must set api.public_url.")
     return urls
-
-
-def refuse_beside_client_code() -> None:
-    config = login_path().parents[1] / "ciro/worker.toml"
-    if config.is_file() and "runs_client_code = true" in config.read_text(errors="replace").splitlines():
-        detail = f"every client could read the token, because of runs_client_code in {config}"
-        raise CiroError("unsafe_account", detail, "Use another account, or run the worker as a service.")
 
 
 def _create(path: Path, content: bytes, *, replaces: bool = False) -> None:

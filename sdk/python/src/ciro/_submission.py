@@ -62,6 +62,7 @@ class CommonOptions(TypedDict, total=False):
     preemptible: bool
     run: Mapping[str, str]
     confirms_fetch: bool
+    sandbox: Mapping[str, Any]
     ssh: str
     after: JobId | Sequence[JobId] | None
     allow_failed_parents: bool

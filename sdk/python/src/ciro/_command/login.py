@@ -21,7 +21,6 @@ from .._login import (
     has_invitation,
     invitation_in,
     login_path,
-    refuse_beside_client_code,
     replace_login,
     stored_login,
 )
@@ -48,7 +47,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 async def main(arguments: argparse.Namespace) -> int:
     try:
-        refuse_beside_client_code()
         login = await _new_login(" ".join(arguments.words), arguments.invitation_file)
         caller = await store(login)
     except OSError as error:

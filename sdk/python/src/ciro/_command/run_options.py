@@ -30,6 +30,8 @@ def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
     add("--type", help="use this job type, if the workers have several for images")
     add = parser.add_argument_group("what it gets").add_argument
     add("--data", action="append", default=[], metavar="[NAME=]PATH", help="send this read-only, and keep it there")
+    add("--needs", action="append", default=[], metavar="PATH", help="use only workers that offer this path of the lab")
+    add("--fresh-cache", action="store_true", help="empty your ~/.cache on the worker first")
     add("--exclude", action="append", default=[], metavar="PATTERN", help="leave this out, as .ciroignore does")
     add("-r", "--requirements", action="append", default=[], type=Path, metavar="FILE", help="the list of packages")
     add("--no-packages", action="store_true", help="send no packages, as for an image that has them")
@@ -131,6 +133,8 @@ def options_of(given: argparse.Namespace) -> launch.Options:
         exclude=given.exclude,
         requirements=given.requirements,
         sends_packages=not given.no_packages,
+        needs=given.needs,
+        has_fresh_cache=given.fresh_cache,
         earlier=given.earlier,
         is_resumable=given.resumable or given.preemptible,
         is_preemptible=given.preemptible,

@@ -11,17 +11,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 from .._errors import CiroError
+from .own_view import BOTH_FIXES, Lab
 from .screen import say
 from .selection import Data
 
-GPU_VARIABLE = "CUDA_VISIBLE_DEVICES"
-_GPU_HINT = "Remove it, and use --gpus: the run then sees only its own GPUs, numbered from 0."
 _ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
-_SETS_GPUS = re.compile(rf"""^[^#\n]*\b{GPU_VARIABLE}(?:=|["']\]\s*=[^=])""", re.MULTILINE)
 _PYTHON = re.compile(r"python[\d.]*(\.exe)?")
 # Every worker has its own.
 _OF_SYSTEM = re.compile(r"/+(|(dev|proc|sys|etc|usr|bin|sbin|lib|lib64)(/.*)?|tmp/?)")
-_SCRIPT_BYTES_MAX = 1 << 20
+_TEMPORARY = re.compile(r"(/var)?/tmp/[^/].*")
+# A word that hardly means anything but a path.
+_PLAIN_PATH = re.compile(r"/(?!opt/|work/)[\w.@+-]+/[\w.@+*/-]+")
 
 
 class Command(NamedTuple):
@@ -42,14 +42,8 @@ def parse(typed: Sequence[str]) -> Command:
         words = _without_uv(words[2:])
     if not words:
         raise CiroError("usage", "the command is missing", "For example: ciro run python train.py")
-    if GPU_VARIABLE in env or any(_SETS_GPUS.search(word) for word in words):
-        raise refusal_of_gpu_variable()
     _check_program(words[0])
     return Command(words, env, was_for_uv)
-
-
-def refusal_of_gpu_variable() -> CiroError:
-    return CiroError("gpu_variable", f"the command sets {GPU_VARIABLE}, which could take another job's GPU", _GPU_HINT)
 
 
 def _without_uv(words: list[str]) -> list[str]:
@@ -107,25 +101,29 @@ class Placed(NamedTuple):
     env: dict[str, str]
     # The files and directories of the project that it names.
     named: list[Path]
+    # The paths that it names in the lab's directories, and those in /tmp.
+    of_lab: list[str]
+    temporary: list[str]
 
 
-def place(command: Command, root: Path, data: Sequence[Data]) -> Placed:
+def place(command: Command, root: Path, data: Sequence[Data], lab: Lab) -> Placed:
     """Makes the paths in a command relative, so that they mean the same on the worker."""
     program, *arguments = command.words
     if os.path.dirname(program) and (_is_own_program(program) or _PYTHON.fullmatch(os.path.basename(program))):
         program = program if _OF_SYSTEM.fullmatch(program) and not _is_own_program(program) else Path(program).name
-    paths = _Paths(root, data)
+    paths = _Paths(root, data, lab)
     words = [paths.in_word(word) for word in [program.removesuffix(".exe"), *arguments]]
     env = {name: paths.relative(value) for name, value in command.env.items()}
-    for script in paths.named:
-        _warn_of_gpu_variable(script)
-    return Placed(words, env, paths.named)
+    # Such as in the line of `sh -c`, or in a list of paths.
+    within = [path for text in [*words, *env.values()] for path in lab.paths_in(text)]
+    return Placed(words, env, paths.named, within, paths.temporary)
 
 
 class _Paths:
-    def __init__(self, root: Path, data: Sequence[Data]) -> None:
-        self._root, self._data, self._here = root, data, Path.cwd()
+    def __init__(self, root: Path, data: Sequence[Data], lab: Lab) -> None:
+        self._root, self._data, self._lab, self._here = root, data, lab, Path.cwd()
         self.named: list[Path] = []
+        self.temporary: list[str] = []
 
     def in_word(self, word: str) -> str:
         """The path is the whole word, or the value of an option such as --out=PATH."""
@@ -142,9 +140,13 @@ class _Paths:
         for data in self._data:
             if path.is_relative_to(data.source):
                 return self._from_here(data.place / path.relative_to(data.source), text)
+        typed = path
         if is_absolute and not path.is_relative_to(self._root):
             path = Path(os.path.realpath(path))
         if not path.is_relative_to(self._root):
+            for on_worker in (text, typed.as_posix(), path.as_posix()):
+                if self._lab.directory_of(on_worker):
+                    return on_worker
             self._check_outside(path, text, is_absolute)
             return text
         if exists := os.path.lexists(path):
@@ -159,17 +161,15 @@ class _Paths:
         if _OF_SYSTEM.fullmatch(text) or text.strip("./") == "":
             return
         for_results = "For results, name a path inside the project."
+        if _TEMPORARY.fullmatch(text) and (not os.path.exists(path) or (path.is_dir() and not os.listdir(path))):
+            return self.temporary.append(text)
         if os.path.exists(path):
-            hint = f"If the command reads it, add --data {text} before the command. {for_results}"
+            hint = f"If the command reads it, {BOTH_FIXES.format(path=text)} {for_results}"
             raise CiroError("outside_project", f"{text} is outside the project {self._root}, and is not sent", hint)
         if not is_absolute and not path.is_relative_to(self._root.parent):
             raise CiroError("outside_project", f"what is written to {text} would not come back", for_results)
+        if self._lab.shows_only_system and _PLAIN_PATH.fullmatch(text):
+            hint = f"If the command reads it, {BOTH_FIXES.format(path=text)} {for_results} If it is no path, use sh -c."
+            raise CiroError("outside_project", f"no worker offers {text}, and a run cannot write there", hint)
         if is_absolute and any(map(os.path.isdir, list(path.parents)[:-1])):
             say(f"warning: what the command writes to {text} does not come back. {for_results}")
-
-
-def _warn_of_gpu_variable(script: Path) -> None:
-    if script.suffix not in (".sh", ".py") or not script.is_file() or script.stat().st_size > _SCRIPT_BYTES_MAX:
-        return
-    if _SETS_GPUS.search(script.read_text("utf-8", "replace")):
-        say(f"warning: {script.name} sets {GPU_VARIABLE}, which could take another job's GPU. {_GPU_HINT}")

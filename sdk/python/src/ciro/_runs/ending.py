@@ -19,6 +19,7 @@ from .on_worker._ciro_run.names import some
 from .on_worker._ciro_run.plan import FAILED, INTERRUPTED, LOG
 from .run import Run, time_of
 from .screen import counted, duration_text, say, size_text
+from .unpacking import TMP
 
 # As `timeout` gives it.
 TIMED_OUT = 124
@@ -151,7 +152,11 @@ def _tell_files(fetched: Fetched, run: Run) -> None:
         what = "it has written no file" if has_written_none else "no file has come back"
         say(f"{what}; its output is in {fetched.directory / LOG}")
     earlier = [name.removeprefix(f"{EARLIER}/") for name in fetched.sizes if name.startswith(f"{EARLIER}/")]
-    if not fetched.is_whole:
+    if temporary := [name.removeprefix(f"{TMP}/") for name in own if name.startswith(f"{TMP}/")]:
+        say(f"{TMP}/ has what it has left in /tmp: {some(sorted(_tops(temporary)))}")
+    if not fetched.is_whole and run.state == "completed":
+        say("warning: a file has shrunk since its last save. If a step has crashed unnoticed, it may be incomplete")
+    elif not fetched.is_whole:
         say("warning: a file that it was writing at its end may be incomplete")
     if earlier:
         say(f"{EARLIER}/ has the versions of its last whole save: {some(sorted(earlier))}")

@@ -34,6 +34,11 @@ def tell_files(root: Path, files: Selection) -> None:
         say(f"warning: the worker's owner can read the keys or tokens in {some(keys)}. --exclude leaves them out.")
 
 
+def tell_lab(paths: Iterable[str]) -> None:
+    if distinct := sorted(set(paths)):
+        say(f"read on the worker, and not sent: {some(distinct)}")
+
+
 def on_withheld(root: Path, files: Selection) -> str:
     """Empty if nothing is. The paths are those that the user would type here, the nearest first."""
     paths = [os.path.relpath(root / shown(name)) for name in files.withheld]

@@ -16,7 +16,20 @@ from .._errors import CiroError
 from .._functions.packages import gpus
 from .._functions.packages.bundle import VERSION
 from .._transport import Transport
-from . import command_line, differences, earlier, first_lines, packages, parcel, placement, run, selection, shares
+from . import (
+    command_line,
+    differences,
+    earlier,
+    first_lines,
+    gpu_variable,
+    own_view,
+    packages,
+    parcel,
+    placement,
+    run,
+    selection,
+    shares,
+)
 from .command_line import Placed
 from .money import Funds, funds_of
 from .on_worker._ciro_run.plan import RECONNECT_SECS, RUNNER, SECRETS, Plan, Python
@@ -44,6 +57,9 @@ class Options(NamedTuple):
     exclude: list[str]
     requirements: list[Path]
     sends_packages: bool
+    # The paths of `--needs`.
+    needs: list[str]
+    has_fresh_cache: bool
     # The name of the run to start from.
     earlier: str | None
     is_resumable: bool
@@ -68,11 +84,16 @@ class Prepared(NamedTuple):
 async def prepare(transport: Transport, options: Options) -> Prepared:
     root = selection.find_root()
     data = [selection.data_of(option, root) for option in options.data]
-    command = _command_of(options, root, data)
+    typed = _command_of(options)
     cluster, caller = await asyncio.gather(transport.call("GET", "/job-types"), transport.call("GET", "/access/me"))
     is_private = cluster["closed"] or options.wishes.trusted
     if options.secrets and not is_private:
         raise CiroError("usage", "any stranger's worker could read the secrets", "Add --trusted.")
+    lab = own_view.lab_of(cluster, bool(caller["client"]), options.wishes.image)
+    command = command_line.place(typed, root, data, lab)
+    files = selection.select(root, command.named, data, options.exclude, is_private, lab)
+    of_lab = [*options.needs, *command.of_lab, *files.links.values()]
+    needs = _needs_of(options, command, lab, of_lab)
     funds, name = await asyncio.gather(
         funds_of(transport, caller["prepaid"], options.max_price), _free_name(transport, options, command)
     )
@@ -83,12 +104,12 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     if start and not cluster["closed"] and options.wishes.trusted:
         earlier.check_trust(start)
     limit = {} if options.is_preemptible else await shares.own_limit(transport)
-    place = placement.place(cluster["job_types"], options.wishes._replace(cpus_limit=limit.get("cpus")))
+    place = placement.place(cluster["job_types"], options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs))
     placement.timeout(place, options.timeout_secs, funds)
     shares.check_limit(limit, place.resources)
 
-    files = selection.select(root, command.named, data, options.exclude, is_private)
     first_lines.tell_files(root, files)
+    first_lines.tell_lab(of_lab)
     if options.command is not None:
         differences.warn(command, files, options.secrets)
     site = _packages_of(options, root, command, files, place)
@@ -102,6 +123,7 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
 
     await parcel.upload(transport, pieces)
     plan = _plan(options, root, command, place, site)
+    plan["links"] = files.links
     if start:
         plan["earlier_run_ns"] = int(run.time_of(start.job["submitted_at"]) * 1e9)
     submission = {
@@ -113,6 +135,8 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         "shared": [piece.item() for piece in pieces],
         "payload": base64.b64encode(json.dumps(plan).encode()).decode(),
     }
+    if needs:
+        submission["sandbox"] = {"directories": needs.directories, "fresh_cache": options.has_fresh_cache}
     if confirms_fetch:
         submission["confirms_fetch"] = True
     if options.is_resumable and (price := funds.price_to_continue()):
@@ -134,17 +158,26 @@ async def _check_unfetched(transport: Transport) -> None:
         raise CiroError("unfetched_runs", refusal, hint)
 
 
-def _command_of(options: Options, root: Path, data: list[selection.Data]) -> Placed:
+def _command_of(options: Options) -> command_line.Command:
     command = command_line.parse(["bash"] if options.command is None else options.command)
-    if command_line.GPU_VARIABLE in options.env | options.secrets:
-        raise command_line.refusal_of_gpu_variable()
     if options.sends_packages and not command.was_for_uv:
         command_line.check_python(command.words[0])
     if not options.earlier:
         command_line.check_script(command.words)
     if not options.wishes.gpus and any(word.partition("=")[0] == "--gpus" for word in command.words):
         say("warning: the run gets no GPU, because --gpus stands after the command's first word")
-    return command_line.place(command._replace(env=options.env | command.env), root, data)
+    return command._replace(env=options.env | command.env)
+
+
+def _needs_of(options: Options, command: Placed, lab: own_view.Lab, of_lab: list[str]) -> own_view.Needs | None:
+    """None if any worker will do."""
+    variables = command.env | options.secrets
+    names_gpus = gpu_variable.check(command.words, variables, command.named, options.wishes.gpus, lab.has_own_views)
+    if command.temporary and not lab.has_own_views:
+        detail = f"what is written to {command.temporary[0]} would not come back, since no worker has a sandbox"
+        raise CiroError("outside_project", detail, "For results, name a path inside the project.")
+    is_needed = of_lab or names_gpus or command.temporary or (options.has_fresh_cache and lab.has_own_views)
+    return lab.needs_for(of_lab) if is_needed else None
 
 
 async def _free_name(transport: Transport, options: Options, command: Placed) -> str:
@@ -242,6 +275,10 @@ def _plan(options: Options, root: Path, command: Placed, place: Placement, site:
         "idle_secs": None if options.is_detached else RECONNECT_SECS,
         "directory": Path.cwd().relative_to(root).as_posix(),
         "env": command.env,
+        "project": root.name,
+        "head": selection.head_of(root),
+        "links": {},
+        "temporary": [str(it) for path in map(Path, command.temporary) for it in (path.parent, path) if it.is_dir()],
         "python": python,
         "terminal": list(shutil.get_terminal_size()) if has_terminal else None,
         "merges_streams": options.is_detached or is_same_place(sys.stdout, sys.stderr),

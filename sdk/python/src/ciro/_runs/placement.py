@@ -12,6 +12,7 @@ from .._errors import CiroError
 from .._functions.job_options import COMMAND
 from .._functions.packages.bundle import VERSION
 from .money import Funds
+from .own_view import Needs
 from .screen import counted, duration_text, size_text
 
 # It has a compiler, and the libraries that the slim one lacks.
@@ -38,6 +39,8 @@ class Wishes(NamedTuple):
     needs_ssh: bool = False
     # The client's limit, which the default must fit.
     cpus_limit: float | None = None
+    # Set if the run needs its own view of the worker.
+    view: Needs | None = None
 
 
 class Placement(NamedTuple):
@@ -83,6 +86,10 @@ def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
         "That is their owners' choice: they allow it with `ssh = true` in the job type of their worker's configuration."
     )
     offers = _keep(offers, lambda it: it["ssh"] or not wishes.needs_ssh, "no worker for it allows SSH", hint)
+    if view := wishes.view:
+        hint = "An owner offers a directory with `ciro-worker join --offer-dir PATH`, and --data PATH uploads one."
+        wanted = f"offers all of {', '.join(view.directories)}" if view.directories else "has a sandbox"
+        offers = _keep(offers, view.are_met_by, f"no worker for it {wanted}", hint if view.directories else "")
     offers = _large_enough(offers, wishes)
     offers = _of_one_kind([it for it in offers if it["ready"]] or offers)
     resources, is_reduced = _resources(offers, wishes)

@@ -22,8 +22,9 @@ from typing import NamedTuple
 from .. import _ignore, _tree
 from .._errors import CiroError
 from .._ignore import Matcher
-from .on_worker._ciro_run.plan import HOME, PROJECT, SOURCE_SUFFIXES
+from .on_worker._ciro_run.plan import HOME, PROJECT, SOURCE_SUFFIXES, Head
 from .on_worker._ciro_run.plan import is_private as is_private_name
+from .own_view import Lab
 
 _DATA_NAMES = ("data", "dataset", "datasets")
 _ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
@@ -61,6 +62,8 @@ class Selection:
     left_out: list[str] = dataclasses.field(default_factory=list)
     # The arguments and data directories of which something is left out only because strangers could read it.
     withheld: list[str] = dataclasses.field(default_factory=list)
+    # The targets of the links into the lab's directories.
+    links: dict[str, str] = dataclasses.field(default_factory=dict)
 
 
 def root_here() -> Path:
@@ -107,10 +110,10 @@ def shown(name: str) -> str:
 
 
 def select(
-    root: Path, named: Sequence[Path], data: Sequence[Data], exclude: Sequence[str], is_private: bool
+    root: Path, named: Sequence[Path], data: Sequence[Data], exclude: Sequence[str], is_private: bool, lab: Lab
 ) -> Selection:
     """`named` are the paths in the command. `is_private`: only admitted or trusted workers can get the run."""
-    walk = _Walk(root, named, data, exclude, is_private)
+    walk = _Walk(root, named, data, exclude, is_private, lab)
     of_git = Matcher(_global_patterns(root) + _tree.patterns_of_repository(root))
     walk.directory(root.as_posix(), PROJECT, _Rules(_own_rules(root, root), of_git, parents=(_identity(root.stat()),)))
     for source, place in data:
@@ -148,10 +151,16 @@ def _identity(about: os.stat_result) -> tuple[int, int]:
 
 class _Walk:
     def __init__(
-        self, root: Path, named: Sequence[Path], data: Sequence[Data], exclude: Sequence[str], is_private: bool
+        self,
+        root: Path,
+        named: Sequence[Path],
+        data: Sequence[Data],
+        exclude: Sequence[str],
+        is_private: bool,
+        lab: Lab,
     ) -> None:
         self.selection = Selection()
-        self._root, self._is_private = root, is_private
+        self._root, self._is_private, self._lab = root, is_private, lab
         self._excluded = Matcher(_tree.parse_exclude(exclude, root))
         self._named = {name_of(path, root) for path in [*named, Path.cwd()]}
         self._given = {name_of(it.place, root) for it in data}
@@ -169,6 +178,9 @@ class _Walk:
                 self.entry(f"{path}/{child}", below, rules, children[child])
 
     def entry(self, path: str, name: str, rules: _Rules, is_link: bool) -> None:
+        if is_link and rules.data not in self._given and (target := self._target_in_lab(path)):
+            if not (self._excluded.ignores(path, True) or rules.own.ignores(path, True)):
+                return self.selection.links.update({name: target})
         try:
             entry = Entry(name, path, os.stat(path))
         except OSError:
@@ -189,6 +201,11 @@ class _Walk:
         if rules.of_git and self._is_unasked(entry, rules, rules.of_git, is_link and is_directory):
             return self._take_if_wanted(entry, rules)
         return self._take(entry, rules)
+
+    def _target_in_lab(self, link: str) -> str | None:
+        """It need not exist on this machine."""
+        targets = (os.readlink(link), os.path.realpath(link)) if self._lab.directories else ()
+        return next((it for it in targets if self._lab.directory_of(it) and self._leads_outside(link)), None)
 
     def _is_unasked(self, entry: Entry, rules: _Rules, of_git: Matcher, is_linked_directory: bool) -> bool:
         if is_linked_directory and self._leads_outside(entry.path):
@@ -249,6 +266,12 @@ def _global_patterns(root: Path) -> list[_ignore.Pattern]:
     usual = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "git/ignore")
     path = root / (_ask_git(root, "config", "--path", "core.excludesFile").strip() or usual)
     return _ignore.parse(path.read_bytes(), root) if path.is_file() else []
+
+
+def head_of(root: Path) -> Head | None:
+    """None without a repository, or before its first commit."""
+    commit, _, branch = _ask_git(root, "rev-parse", "HEAD", "--symbolic-full-name", "HEAD").strip().partition("\n")
+    return {"commit": commit, "branch": branch.removeprefix("HEAD")} if branch and commit != "HEAD" else None
 
 
 def _tracked_names(root: Path) -> set[str]:

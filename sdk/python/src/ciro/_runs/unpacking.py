@@ -18,9 +18,10 @@ from typing import IO
 from .._errors import CiroError
 from . import ages
 from .on_worker._ciro_run.names import some
-from .on_worker._ciro_run.plan import END, HOME, LEFT_OUT, LOG, PROJECT, is_private
+from .on_worker._ciro_run.plan import END, HOME, LEFT_OUT, LOG, PROJECT, TEMPORARY, is_private
 
-_HOME, _PARENT = "ciro-home", "ciro-parent"
+_HOME, _PARENT, TMP = "ciro-home", "ciro-parent", "ciro-tmp"
+_VAR_TMP = "var-tmp"
 _TEXT_BYTES_MAX = 16 << 10
 _NOT_ON_WINDOWS = re.compile(r'[<>:"\\|?*\x00-\x1f]|[ .]$|^(con|prn|aux|nul|com\d|lpt\d|conin\$|conout\$)(\.|$)', re.I)
 
@@ -107,7 +108,9 @@ def _notes_in(content: bytes) -> list[str]:
 def _local_name(parts: tuple[str, ...]) -> str | None:
     """The path below the run's directory for one below `outputs`. None for our own hidden files."""
     top, *rest = parts
-    if rest and top in (PROJECT, HOME):
+    if top == TEMPORARY and rest[1:]:
+        name = "/".join([TMP, *rest[rest[0] != _VAR_TMP :]])
+    elif rest and top in (PROJECT, HOME) and parts != (PROJECT, LOG):
         name = "/".join(rest if top == PROJECT else [_HOME, *rest])
     else:
         name = top if not rest and (top == LOG or top.startswith(".ciro-")) else "/".join([_PARENT, *parts])
@@ -119,4 +122,5 @@ def name_on_worker(parts: tuple[str, ...]) -> str | None:
     top, *rest = parts
     if top == LOG or top.startswith(".ciro-") or any(map(is_private, parts)):
         return None
-    return "/".join({_HOME: [HOME, *rest], _PARENT: rest}.get(top, [PROJECT, *parts]))
+    temporary = [TEMPORARY, *rest] if rest[:1] == [_VAR_TMP] else [TEMPORARY, "tmp", *rest]
+    return "/".join({_HOME: [HOME, *rest], _PARENT: rest, TMP: temporary}.get(top, [PROJECT, *parts]))

@@ -39,8 +39,18 @@ def prepare(files: str, outputs: str, settings: Settings) -> None:
         extend_variable("PATH", [f"{packages}/bin", os.path.dirname(sys.executable)])
     # Compiled modules would change the shared files.
     os.environ["PYTHONDONTWRITEBYTECODE"], sys.dont_write_bytecode = "1", True
+    # PyTorch compiles some of its usual kernels, and fails if it cannot.
+    if not _can_compile():
+        os.environ.setdefault("TORCH_DISABLE_NATIVE_JIT", "1")
     if levels := loading.context().get("log_levels"):
         set_log_levels(levels)
+
+
+def _can_compile() -> bool:
+    """It imports nothing, since that would slow every start."""
+    header = f"{sys.base_prefix}/include/python{sys.version_info[0]}.{sys.version_info[1]}/Python.h"
+    compilers = (f"{directory}/{name}" for directory in os.get_exec_path() for name in ("gcc", "clang"))
+    return os.path.exists(header) and any(map(os.path.exists, compilers))
 
 
 def extend_variable(name: str, first: list[str]) -> None:

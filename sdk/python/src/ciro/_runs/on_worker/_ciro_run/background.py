@@ -7,11 +7,12 @@ even if it goes to a file: a monitor such as `nvidia-smi -l` would otherwise kee
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import time
 
 from .leftovers import entries_below
-from .plan import LOG
+from .plan import LOG, TEMPORARY
 from .programs import Process
 
 # Processes that do nothing for this long are idle.
@@ -42,15 +43,21 @@ class Activity:
         return is_over
 
     def _has_written(self, processes: list[Process]) -> bool:
-        printed = {os.path.join(self._outputs, LOG), *(path for it in processes for path in _standard_streams(it))}
-        for entry in entries_below(self._outputs):
+        printed = {_identity(f"/proc/{it.pid}/fd/{number}") for it in processes for number in (1, 2)}
+        printed.add(_identity(os.path.join(self._outputs, LOG)))
+        temporary = os.path.join(os.path.dirname(self._outputs), TEMPORARY)
+        for entry in itertools.chain(entries_below(self._outputs), entries_below(temporary)):
             with contextlib.suppress(OSError):
-                if entry.path not in printed and entry.stat(follow_symlinks=False).st_mtime_ns > self._began_ns:
+                is_changed = entry.stat(follow_symlinks=False).st_mtime_ns > self._began_ns
+                if is_changed and _identity(entry.path) not in printed:
                     return True
         return False
 
 
-def _standard_streams(process: Process) -> list[str]:
-    with contextlib.suppress(OSError):
-        return [os.readlink(f"/proc/{process.pid}/fd/{number}") for number in (1, 2)]
-    return []
+def _identity(path: str) -> tuple[int, int] | None:
+    """A file may have several paths in a sandbox."""
+    try:
+        about = os.stat(path)
+    except OSError:
+        return None
+    return about.st_dev, about.st_ino

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import atexit
+import contextlib
 import glob
 import json
 import os
 import shutil
 import sys
 
-from .plan import HOME, PROJECT, SECRETS, SITE, Plan, Python
+from .plan import HOME, SECRETS, SITE, TEMPORARY, Plan, Python
 
 _VERSION = f"{sys.version_info[0]}.{sys.version_info[1]}"
 _SOCKET_PATH_MAX = 107
+_GPUS = "CUDA_VISIBLE_DEVICES"
 # Python brings pip as a wheel, which runs as it is. Debian keeps it in the second place.
 _PIP_WHEELS = (f"{os.path.dirname(os.__file__)}/ensurepip/_bundled/pip-*.whl", "/usr/share/python-wheels/pip-*.whl")
 
@@ -21,7 +23,7 @@ class Unsuitable(Exception):
     """The worker cannot run the packages that the client has sent."""
 
 
-def prepare(plan: Plan, files: str, outputs: str) -> dict[str, str]:
+def prepare(plan: Plan, files: str, outputs: str, project: str) -> dict[str, str]:
     """Creates the directories that the variables name."""
     scratch = os.path.dirname(outputs)
     variables = dict(os.environ)
@@ -33,12 +35,34 @@ def prepare(plan: Plan, files: str, outputs: str) -> dict[str, str]:
         variables["TERM"] = "xterm-256color"
     if plan["python"]:
         venv, site = os.path.join(scratch, ".ciro-venv"), os.path.join(files, SITE)
-        _make_venv(plan["python"], venv, site, os.path.join(outputs, PROJECT))
+        _make_venv(plan["python"], venv, site, project)
         variables["VIRTUAL_ENV"] = venv
         variables["PATH"] = f"{venv}/bin:{site}/bin:{variables.get('PATH', os.defpath)}"
     elif not shutil.which("python"):
         variables["PATH"] = f"{variables.get('PATH', os.defpath)}:{_with_name_python(scratch)}"
-    return {**variables, **plan["env"], **secrets}
+    if not _can_compile():
+        variables.setdefault("TORCH_DISABLE_NATIVE_JIT", "1")
+    variables.update({**plan["env"], **secrets})
+    if os.environ.get(_GPUS) and _GPUS in plan["env"]:
+        variables[_GPUS] = _of_own_gpus(plan["env"][_GPUS], os.environ[_GPUS].split(","))
+    return {**variables, "CIRO_PATH": variables.get("PATH", os.defpath)}
+
+
+def has_own_view(scratch: str) -> bool:
+    """Whether this is a sandbox or a container."""
+    own = os.path.join(scratch, TEMPORARY, "tmp")
+    return os.path.isdir(own) and os.path.samefile(own, "/tmp")
+
+
+def _can_compile() -> bool:
+    """PyTorch compiles some of its usual kernels, and fails if it cannot."""
+    has_header = os.path.exists(f"{sys.base_prefix}/include/python{_VERSION}/Python.h")
+    return has_header and bool(shutil.which("gcc") or shutil.which("clang"))
+
+
+def _of_own_gpus(numbers: str, own: list[str]) -> str:
+    """A run with MIG slices sees the others' too, so its numbers become their ids."""
+    return ",".join(own[int(it)] for it in numbers.split(",") if it.isdigit() and int(it) < len(own))
 
 
 def _with_name_python(scratch: str) -> str:
@@ -53,9 +77,12 @@ def _directories(scratch: str, outputs: str) -> dict[str, str]:
     home, cache = os.path.join(outputs, HOME), os.path.join(scratch, ".ciro-cache")
     # The worker's own TMPDIR is a short link to the same place, which leaves room for the name of a socket.
     short = os.environ.get("TMPDIR", scratch)
-    temporary = os.path.join(short if os.path.realpath(short) == os.path.realpath(scratch) else scratch, ".ciro-tmp")
+    above = short if os.path.realpath(short) == os.path.realpath(scratch) else scratch
+    temporary = "/tmp" if has_own_view(scratch) else os.path.join(above, TEMPORARY, "tmp")
     for directory in (home, cache, temporary):
         os.makedirs(directory, exist_ok=True)
+    with contextlib.suppress(FileExistsError):
+        os.symlink(cache, os.path.join(home, ".cache"))
     return {
         "HOME": home,
         "TMPDIR": temporary,

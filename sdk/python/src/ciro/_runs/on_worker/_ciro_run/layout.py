@@ -1,4 +1,6 @@
-"""Fills `outputs` with a copy of the code, and with one link for each data file.
+"""Fills `outputs` with a copy of the code, with the data, and with what git and login shells look for.
+
+In a sandbox the data lies under `outputs` already. Elsewhere each data file is copied, or gets a link.
 
 Invariants
 
@@ -19,21 +21,51 @@ import time
 from collections.abc import Iterator
 
 from .names import some
-from .plan import CODE, DATA, END, HOME, LEFT_OUT, LOG, OWNER, SENT, SOURCE_SUFFIXES, TIMES
+from .plan import CODE, DATA, END, HOME, LEFT_OUT, LOG, OWNER, PROJECT, SENT, SOURCE_SUFFIXES, TIMES, Head, Plan
+
+# A container cannot lay one directory over another. With more data, a copy would make each start slow.
+_COPIED_BYTES_MAX = 1 << 30
+# /etc/profile replaces the PATH in the login shells of tmux and of editors.
+_PROFILES = (f"{HOME}/.profile", f"{HOME}/.zprofile")
+_PROFILE = b'PATH="${CIRO_PATH:-$PATH}"\n'
+
+Sources = dict[str, "os.DirEntry[str]"]
 
 
-def lay_out(files: str, outputs: str, earlier_run_ns: int | None) -> None:
+def project_directory(outputs: str, name: str) -> str:
+    """The worker may have mounted it a second time, under its name on the client's machine."""
+    usual, named = os.path.join(outputs, PROJECT), os.path.join(outputs, name)
+    return named if is_second_name(named, outputs) else usual
+
+
+def is_second_name(path: str, outputs: str) -> bool:
+    usual = os.path.join(outputs, PROJECT)
+    return path != usual and os.path.isdir(path) and os.path.isdir(usual) and os.path.samefile(path, usual)
+
+
+def lay_out(plan: Plan, files: str, outputs: str, copies_data: bool) -> None:
     is_new_job = _take_over(outputs)
-    if is_new_job:
+    has_earlier_run = is_new_job and plan["earlier_run_ns"] is not None
+    if has_earlier_run:
         _remove_empty_directories(outputs)
+    trees = [os.path.join(files, name) for name in sorted(os.listdir(files)) if name.startswith(DATA)]
+    data = {name: source for tree in trees for name, source in _files_with_directories(tree, outputs)}
     sources = dict(_files_with_directories(os.path.join(files, CODE), outputs))
     saved = {name for name in sources if os.path.lexists(os.path.join(outputs, name))}
     replaced = {name for name in saved if is_new_job and name.endswith(SOURCE_SUFFIXES)}
     kept = saved - replaced
-    _copy({name: it for name, it in sources.items() if name not in kept}, outputs, _times(files, earlier_run_ns))
-    for name in sorted(os.listdir(files)):
-        if name.startswith(DATA):
-            kept.update(_link_data(os.path.join(files, name), outputs))
+    _remove(os.path.join(outputs, SENT))
+    _copy(
+        {name: it for name, it in sources.items() if name not in kept}, outputs, _times(files, plan["earlier_run_ns"])
+    )
+    if not os.path.ismount(outputs):
+        kept.update(_add_data(data, outputs, copies_data))
+    elif has_earlier_run:
+        kept.update(name for name, source in data.items() if _differs(os.path.join(outputs, name), source))
+    kept.update(_link(plan["links"], outputs))
+    _add_profiles(outputs)
+    if plan["head"]:
+        _add_repository(plan["head"], os.path.join(outputs, PROJECT, ".git"))
     if is_new_job:
         _tell("today's code replaces the earlier run's", replaced)
         _tell("warning: these stay as the earlier run has left them; rename the project's to use them", kept)
@@ -57,7 +89,7 @@ def _take_over(outputs: str) -> bool:
 def _remove_empty_directories(outputs: str) -> None:
     home = os.path.join(outputs, HOME)
     for directory, _, _ in os.walk(outputs, topdown=False):
-        if not (directory + "/").startswith(home + "/"):
+        if not (directory + "/").startswith(home + "/") and directory != os.path.join(outputs, PROJECT):
             with contextlib.suppress(OSError):
                 os.rmdir(directory)
 
@@ -73,36 +105,81 @@ def _times(files: str, earlier_run_ns: int | None) -> dict[str, int]:
     return times
 
 
-def _copy(sources: dict[str, os.DirEntry[str]], outputs: str, times: dict[str, int]) -> None:
-    with open(os.path.join(outputs, SENT), "wb") as listed:
-        for name, source in sources.items():
-            listed.write(b"%d %d %b\0" % (source.stat().st_size, times.get(name, 0), os.fsencode(name)))
-    draft = os.path.join(os.path.dirname(outputs), ".ciro-draft")
+def _copy(sources: Sources, outputs: str, times: dict[str, int], mode: int = 0o644) -> None:
+    with open(os.path.join(outputs, SENT), "ab") as listed:
+        listed.writelines(_record(name, it.stat().st_size, times.get(name, 0)) for name, it in sources.items())
+    # No save takes a file of that name.
+    draft = os.path.join(outputs, ".env.ciro-draft")
     for name, source in sources.items():
         shutil.copyfile(source.path, draft)
-        os.chmod(draft, 0o755 if source.stat().st_mode & 0o100 else 0o644)
+        os.chmod(draft, mode | 0o111 if source.stat().st_mode & 0o100 else mode)
         os.utime(draft, ns=(time.time_ns(), times.get(name, 0)))
         os.replace(draft, os.path.join(outputs, name))
 
 
-def _link_data(tree: str, outputs: str) -> list[str]:
+def _record(name: str, size: int, modified_ns: int) -> bytes:
+    return b"%d %d %b\0" % (size, modified_ns, os.fsencode(name))
+
+
+def _add_data(data: Sources, outputs: str, may_copy: bool) -> list[str]:
+    """Returns the names that a saved file has already."""
+    if may_copy and sum(source.stat().st_size for source in data.values()) <= _COPIED_BYTES_MAX:
+        free = {name: source for name, source in data.items() if not os.path.lexists(os.path.join(outputs, name))}
+        _copy(free, outputs, {name: source.stat().st_mtime_ns for name, source in free.items()}, 0o444)
+        return [name for name in data if name not in free]
+    if may_copy:
+        print("ciro: warning: data above 1 GiB is links in a container: use `find -L` and `tar -h`", file=sys.stderr)
+    return _link({name: source.path for name, source in data.items()}, outputs)
+
+
+def _link(targets: dict[str, str], outputs: str) -> list[str]:
     """Returns the names that a saved file has already."""
     place, taken = os.open(outputs, os.O_RDONLY), []
-    for name, source in _files_with_directories(tree, outputs):
+    for name, target in targets.items():
         try:
-            os.symlink(source.path, name, dir_fd=place)
+            os.symlink(target, name, dir_fd=place)
         except FileExistsError:
             taken.append(name)
     os.close(place)
     return taken
 
 
+def _differs(path: str, source: os.DirEntry[str]) -> bool:
+    return not os.path.exists(path) or os.stat(path).st_mtime_ns != source.stat().st_mtime_ns
+
+
+def _add_profiles(outputs: str) -> None:
+    for name in _PROFILES:
+        path = os.path.join(outputs, name)
+        if os.path.lexists(path):
+            continue
+        with open(os.path.join(outputs, SENT), "ab") as listed:
+            listed.write(_record(name, len(_PROFILE), 0))
+        with open(path, "wb") as file:
+            file.write(_PROFILE)
+        os.utime(path, ns=(0, 0))
+
+
+def _add_repository(head: Head, directory: str) -> None:
+    """It has no objects, so git knows only the names of the commit and the branch."""
+    contents = {"HEAD": f"ref: {head['branch']}", head["branch"]: head["commit"]} if head["branch"] else {}
+    if len(head["commit"]) == 64:
+        contents["config"] = "[core]\nrepositoryformatversion = 1\n[extensions]\nobjectformat = sha256"
+    for name in ("objects", "refs", os.path.dirname(head["branch"])):
+        os.makedirs(os.path.join(directory, name), exist_ok=True)
+    for name, text in {"HEAD": head["commit"], **contents}.items():
+        with open(os.path.join(directory, name), "w") as file:
+            print(text, file=file)
+
+
 def _files_with_directories(tree: str, outputs: str) -> Iterator[tuple[str, os.DirEntry[str]]]:
-    """The files of a tree with their relative paths. It makes their directories in `outputs` on the way."""
+    """The files of a tree with their relative paths. It makes their directories in `outputs`, and writable."""
     directories = [""]
     while directories:
         directory = directories.pop()
         os.makedirs(os.path.join(outputs, directory), exist_ok=True)
+        if not os.access(os.path.join(outputs, directory), os.W_OK):
+            os.chmod(os.path.join(outputs, directory), 0o755)
         for entry in os.scandir(os.path.join(tree, directory)):
             if entry.is_dir():
                 directories.append(f"{directory}{entry.name}/")

@@ -7,34 +7,32 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
+from .layout import is_second_name
 from .names import some
 from .plan import HOME, PROJECT, is_private
 
-# What libraries leave in TMPDIR is no result.
-_LIBRARIES = ("torchinductor_", "torchelastic_", "pymp-", "wandb", "matplotlib-", "__pycache__", "pytest-of-")
 
-
-def notes_on(files: str, outputs: str, temporary: str, own_names: set[str]) -> list[str]:
-    """`own_names` were beside `outputs` before the command."""
-    private, links, moved = _tidy(files, outputs)
+def notes_on(files: str, outputs: str, own_names: set[str], own_links: Iterable[str]) -> list[str]:
+    """`own_names` were beside `outputs` before the command, and the runner has made `own_links` below it."""
+    ours = {os.path.join(outputs, name) for name in (f"{HOME}/.cache", f"{PROJECT}/.git", *own_links)}
+    private, links, moved = _tidy(files, outputs, ours)
     above = [name for name in os.listdir(os.path.dirname(outputs)) if name not in own_names and name[0] != "."]
     found = {
         "these have private names, and were not saved": private,
         "these links lead out of the run's directory, and were not saved": links,
         "these are links to data files, and were not saved; `cp -L` copies the bytes": moved,
         "these were more than one directory above the project, and were not saved": above,
-        "these were left in TMPDIR, and were not saved": _temporary_files(temporary),
     }
     return [f"{what}: {some(sorted(names))}" for what, names in found.items() if names]
 
 
-def _tidy(files: str, outputs: str) -> tuple[list[str], list[str], list[str]]:
+def _tidy(files: str, outputs: str, ours: set[str]) -> tuple[list[str], list[str], list[str]]:
     """Returns the private names, the links that it has removed, and the links to data that the command has made."""
     private, links, moved = [], [], []
     shared, inside = f"{files}/.ciro-", os.path.realpath(outputs) + "/"
-    for entry in entries_below(outputs):
+    for entry in (entry for entry in entries_below(outputs) if entry.path not in ours):
         if is_private(entry.name):
             private.append(_shown(entry.path, outputs))
         elif entry.is_symlink():
@@ -50,20 +48,22 @@ def _tidy(files: str, outputs: str) -> tuple[list[str], list[str], list[str]]:
     return private, links, moved
 
 
-def _temporary_files(temporary: str) -> list[str]:
+def note_on_temporary(temporary: str) -> list[str]:
+    """For a worker of 0.7.0, which does not save them."""
     files = (entry for entry in entries_below(temporary) if entry.is_file(follow_symlinks=False))
     names = [os.path.relpath(entry.path, temporary) for entry in files if entry.stat().st_size]
-    return [name for name in names if not name.startswith(_LIBRARIES)]
+    return [f"these were left in TMPDIR, and were not saved: {some(sorted(names))}"] if names else []
 
 
 def entries_below(root: str) -> Iterator[os.DirEntry[str]]:
-    """Enters no link, and no directory with a private name."""
+    """Enters no link, and no directory with a private name, and the project only under its usual name."""
     directories = [root]
     while directories:
         with contextlib.suppress(OSError):
-            for entry in os.scandir(directories.pop()):
+            for entry in os.scandir(directory := directories.pop()):
                 yield entry
-                if entry.is_dir(follow_symlinks=False) and not is_private(entry.name):
+                is_entered = entry.is_dir(follow_symlinks=False) and not is_private(entry.name)
+                if is_entered and not (directory == root and is_second_name(entry.path, root)):
                     directories.append(entry.path)
 
 

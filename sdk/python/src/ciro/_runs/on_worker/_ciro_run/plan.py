@@ -8,7 +8,8 @@ from typing import TypedDict
 RUNNER = ".ciro-packages"
 SITE = ".ciro-site"
 CODE = ".ciro-code"
-DATA = ".ciro-data-"
+# In a sandbox, the worker lays `outputs` over the trees with such a name.
+DATA = ".ciro-data-layer-"
 # JSON: the names of the code's files, each with its time of modification in nanoseconds, the oldest first.
 TIMES = ".ciro-times"
 
@@ -24,6 +25,8 @@ OWNER = ".ciro-job"
 END = ".ciro-end"
 # The worker names in it what an archive lacks.
 LEFT_OUT = "ciro-left-out.txt"
+# Beside `outputs`, and below it in a last save: `tmp` and `var-tmp`.
+TEMPORARY = ".ciro-temporary"
 # Beside `outputs`: a link whose target is the command's start time. While it exists, the worker makes periodic saves
 # only if that process lives, and takes a last save for half written.
 COMMAND_MARK = ".ciro-command"
@@ -56,6 +59,14 @@ class Python(TypedDict):
     keeps_image_packages: bool
 
 
+class Head(TypedDict):
+    """What git's HEAD is in the project."""
+
+    commit: str
+    # Such as "refs/heads/main". Empty if it is detached.
+    branch: str
+
+
 class Plan(TypedDict):
     # Empty for `ciro shell`.
     command: list[str]
@@ -66,6 +77,13 @@ class Plan(TypedDict):
     # Where it starts, below the project.
     directory: str
     env: dict[str, str]
+    # The project's name on the client's machine.
+    project: str
+    head: Head | None
+    # By their names below `outputs`: the links into the lab's directories.
+    links: dict[str, str]
+    # The directories in /tmp that the command's arguments need, and that the client's machine has.
+    temporary: list[str]
     # None: the image is taken as it is.
     python: Python | None
     # The columns and rows of a pseudo-terminal.

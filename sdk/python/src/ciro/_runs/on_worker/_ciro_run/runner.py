@@ -1,7 +1,7 @@
 """Prepares a run, starts its command, and repeats the command's exit code.
 
-The parent directory of `outputs` belongs to the attempt, and is not saved. It gets the virtual environment, the caches
-and the temporary files.
+The parent directory of `outputs` belongs to the attempt, and is not saved. It has the virtual environment, the cache
+and the temporary files. The worker adds those to the last save.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import os
 import sys
 
 from . import environment, layout, leftovers, process, sessions
-from .plan import END, FAILED, PROJECT, RUNNER_PID, End, Plan
+from .plan import END, FAILED, RUNNER_PID, TEMPORARY, End, Plan
 
 
 def main(files: str, outputs: str) -> int:
@@ -26,10 +26,13 @@ def main(files: str, outputs: str) -> int:
 
 def _run(plan: Plan, files: str, outputs: str) -> int:
     scratch = os.path.dirname(outputs)
-    variables = environment.prepare(plan, files, outputs)
-    layout.lay_out(files, outputs, plan["earlier_run_ns"])
-    directory = os.path.normpath(os.path.join(outputs, PROJECT, plan["directory"]))
-    os.makedirs(directory, exist_ok=True)
+    returns_temporary = os.path.isdir(os.path.join(scratch, TEMPORARY))
+    project = layout.project_directory(outputs, plan["project"])
+    variables = environment.prepare(plan, files, outputs, project)
+    layout.lay_out(plan, files, outputs, copies_data=environment.has_own_view(scratch))
+    directory = os.path.normpath(os.path.join(project, plan["directory"]))
+    for needed in (directory, *plan["temporary"]):
+        os.makedirs(needed, exist_ok=True)
     own_names = set(os.listdir(scratch))
 
     variables.update({"PWD": directory, RUNNER_PID: str(os.getpid())})
@@ -40,7 +43,8 @@ def _run(plan: Plan, files: str, outputs: str) -> int:
     else:
         ended = process.run(plan, directory, variables, outputs)
 
-    notes = leftovers.notes_on(files, outputs, variables["TMPDIR"], own_names)
+    notes = leftovers.notes_on(files, outputs, own_names, plan["links"])
+    notes += [] if returns_temporary else leftovers.note_on_temporary(variables["TMPDIR"])
     end: End = {"exit_code": ended.exit_code, "notes": notes + ended.notes}
     # A full disk changes nothing about the command's end.
     with contextlib.suppress(OSError), open(os.path.join(outputs, END), "w") as file:
