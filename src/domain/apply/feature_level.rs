@@ -41,11 +41,11 @@ impl Applier<'_> {
             )));
         }
         self.state.level = to;
+        self.state.update_all_standings();
         if to == EXTENSIONS {
             self.regroup_jobs();
         }
         if to == MARKET {
-            self.state.update_all_standings();
             self.open_accounts();
             let children: BTreeSet<_> = self.state.all_children().collect();
             children.into_iter().for_each(|child| self.note_parent_outputs(child, &[]));
@@ -58,9 +58,6 @@ impl Applier<'_> {
         }
         if to == Rule::LostTimes.level() {
             self.adopt_lost_time();
-        }
-        if to == Rule::AnyVariable.level() {
-            self.state.update_all_standings();
         }
         Ok(Applied::Level(to))
     }

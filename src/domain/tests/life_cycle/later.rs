@@ -52,7 +52,8 @@ pub(super) fn entry(generator: &mut Generator, state: &State) -> LogEntry {
         entry.commands.extend(super::last_saves::commands(state, &mut generator.dice));
     }
     if state.follows(Rule::AnyVariable) && generator.dice.one_in(150) {
-        entry.commands.extend(super::variables::award_with_variable(&mut generator.dice));
+        let has_sandboxes = state.follows(Rule::SandboxedCode);
+        entry.commands.extend(super::variables::award_with_variable(&mut generator.dice, has_sandboxes));
     }
     entry
 }
