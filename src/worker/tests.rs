@@ -99,6 +99,8 @@ fn settings(directory: &TempDir, coordinators: &[&Coordinator]) -> Settings {
         heartbeat: Duration::from_millis(200),
         price_list: Default::default(),
         owner: Default::default(),
+        offered_directories: vec![],
+        own_files: vec![],
         bid_rule: None,
         tick: Duration::from_millis(50),
         shutdown_grace: Duration::ZERO,

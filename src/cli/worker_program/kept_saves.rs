@@ -5,24 +5,18 @@ use std::io::IsTerminal as _;
 use ciro_worker::config::args::Args;
 use ciro_worker::owner::kept_saves;
 use ciro_worker::owner::status::KeptSave;
-use indicatif::HumanBytes;
 
 use super::control::worker_directory;
+use super::status::describe_save;
 use crate::error::{Failure, printable};
 use crate::terminal::output::{self, say};
-
-pub(super) fn describe(save: &KeptSave) -> String {
-    let name = save.name.as_ref().map(|name| format!(", named {name:?}")).unwrap_or_default();
-    let client = save.client.as_deref().unwrap_or("a client without a token");
-    format!("{}{name}, of {client}: {}", save.job, HumanBytes(save.bytes))
-}
 
 pub(super) fn remove(args: &Args, job: &str, is_confirmed: bool) -> Result<(), Failure> {
     let data_dir = worker_directory(args)?;
     let (named, others): (Vec<KeptSave>, Vec<KeptSave>) =
         kept_saves::list(&data_dir).into_iter().partition(|save| save.job.to_string() == job);
     if named.is_empty() {
-        let others = Vec::from_iter(others.iter().map(describe));
+        let others = Vec::from_iter(others.iter().map(describe_save));
         let hint =
             if others.is_empty() { "it keeps none".to_owned() } else { format!("it keeps {}", others.join("; ")) };
         return Err(
@@ -32,7 +26,7 @@ pub(super) fn remove(args: &Args, job: &str, is_confirmed: bool) -> Result<(), F
     for save in &named {
         say(&printable(&format!(
             "{}, in {}. This is the only copy of what that run has written since its last stored save.",
-            describe(save),
+            describe_save(save),
             save.directory.display()
         )));
     }

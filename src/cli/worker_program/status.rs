@@ -99,10 +99,16 @@ fn running(status: &Status) -> Vec<String> {
     lines
 }
 
+pub(super) fn describe_save(save: &KeptSave) -> String {
+    let name = save.name.as_ref().map(|name| format!(", named {name:?}")).unwrap_or_default();
+    let client = save.client.as_deref().unwrap_or("a client without a token");
+    format!("{}{name}, of {client}: {}", save.job, HumanBytes(save.bytes))
+}
+
 fn kept_saves(status: &Status) -> Vec<String> {
     let line = |save: &KeptSave| {
         let cause = if save.cause.is_empty() { "it is on its way" } else { &save.cause };
-        format!("{}; {cause}", super::kept_saves::describe(save))
+        format!("{}; {cause}", describe_save(save))
     };
     let advice = "only this worker has them; `ciro-worker remove-save JOB` deletes one";
     let lines = status.kept_saves.iter().take(ITEMS_MAX).map(line);

@@ -22,7 +22,8 @@ async fn a_program_stays_in_the_foreground_through_50_pauses_and_a_suspended_one
     let mut shell = tokio::process::Command::new("setsid");
     shell.args(["--ctty", "bash", "--norc", "-i"]).env("HISTFILE", "/dev/null").kill_on_drop(true);
     let mut shell = shell.stdin(terminal.try_clone().unwrap()).stderr(terminal).stdout(Stdio::piped()).spawn().unwrap();
-    let mut processes = JobProcesses::of_command(shell.id().unwrap().cast_signed(), Path::new("/none"), None).unwrap();
+    let mut processes =
+        JobProcesses::of_command(shell.id().unwrap().cast_signed(), Path::new("/none"), None, None).unwrap();
     let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines();
     let mut answer = async |typed: &str| {
         writeln!(keyboard, "{typed}").unwrap();
