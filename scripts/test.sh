@@ -51,7 +51,7 @@ TABLE=(
   {python,alone,chaos,demo,ui}:rest:last
   {go,containers,payment,chain,features,proto,workflow,long_scenarios,upgrade,wan,s3}:all:last
   {engines,examples,checkpoints,fuzz_archives}:all:last
-  {gpus,notebooks,model_servers,remote_shell,pools,windows}:all:last
+  {gpus,real_gpu,notebooks,model_servers,remote_shell,pools,windows}:all:last
   {confined,manifests,kubelet,compose,brokers,packages,pilot,host,image,docs,dependencies,advisories,fuzz}:all:last
 )
 STEPS=("${TABLE[@]%%:*}")

@@ -74,14 +74,17 @@ boot() {
   local machine root
   for machine in "$@"; do
     root=$SITE/machines/$machine
-    mkdir -p "$SITE/machines" && cp -a "$(debian_tree "${EXTRA_PACKAGES:-}")" "$root" && cp "$DEB" "$root/root/ciro.deb" && plug_in "$machine" || return
+    mkdir -p "$SITE/machines" && cp -a "$(debian_tree "bubblewrap,slirp4netns${EXTRA_PACKAGES:+,$EXTRA_PACKAGES}")" "$root" &&
+      cp "$DEB" "$root/root/ciro.deb" && plug_in "$machine" || return
     say "nameserver $HUB_ADDRESS" >"$root/etc/resolv.conf"
     say '127.0.0.1 localhost' >"$root/etc/hosts"
     rm -f "$root/etc/hostname" # debootstrap copies the host's, and all machines would have that name
-    systemd-nspawn --quiet --boot --register=no --keep-unit --resolv-conf=off --link-journal=no --console=passive \
+    # A sandbox gets a /proc only where one is mounted without covered parts.
+    systemd-nspawn --quiet --boot --register=no --keep-unit --resolv-conf=off --link-journal=no --console=passive --bind=/proc:/mnt \
       --network-namespace-path="/run/netns/$HUB-$machine" --machine="$HUB-$machine" --directory="$root" >"$root.log" 2>&1 &
     say "$!" >"$root.pid"
     within 60 "$machine has booted" on "$machine" 'systemctl is-active multi-user.target' || { cat "$root.log"; return 1; }
+    on "$machine" 'chmod 666 /dev/net/tun' || return
   done
 }
 

@@ -59,7 +59,7 @@ step_notebooks() {
   need_podman && need_tools chromium && debug_programs && tools=$(python_tools browser playwright==1.66.1) || return
   import_python_image || return
   export CIRO_TEST_IMAGE=$IMAGE CIRO_TEST_PYTHON_IMAGE=localhost/python:3 CIRO_TEST_BROWSER_PYTHON=$tools/python
-  scripts/python.sh test -k 'container or notebooks' tests/test_{run,ssh,ssh_notebooks}.py &&
+  scripts/python.sh test -k 'container or notebooks' tests/test_{run,ssh,ssh_notebooks,keep_drawn}.py &&
     on_docker scripts/python.sh test -k container tests/test_{run,ssh}.py
 }
 

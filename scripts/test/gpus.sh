@@ -119,3 +119,12 @@ image_for_a_newer_driver_waits() {
     within 120 'the worker names the image' sh -c "ciro-coordinator job explain $id | grep -i 'cuda 14'" &&
     ciro-coordinator --json job get "$id" | jq -e '.state != "completed" and .failures == 0' >/dev/null && ciro-coordinator job cancel "$id"
 }
+
+# PyTorch in a sandbox, on this machine's GPU. The worker's account must be able to read the packages.
+step_real_gpu() {
+  local packages=/var/tmp/ciro-real-gpu
+  nvidia-smi -L 2>/dev/null | grep -q '^GPU' || skip 'this machine has no GPU: NOTHING RAN ON A REAL ONE' || return
+  need_tools gcc && debug_programs || return
+  [ -d "$packages/torch" ] || "$(python_tools lab-pip pip)/pip" install --quiet --target "$packages" torch numpy || return
+  CIRO_TEST_TORCH=$packages scripts/python.sh test -k real_gpu tests/test_real_gpu.py
+}

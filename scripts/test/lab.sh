@@ -11,11 +11,11 @@ lab() {
   began=$SECONDS
   as_person server.example "$(lab_guide 'On the server')" || return
   for pc in "${pcs[@]}"; do
-    line=$(as_person server.example "$(lab_guide 'Invite a person')") || return
-    as_person "$pc" "$(lab_guide 'On each PC' | sed "s/LINE/$line/")" <<<yes || return
+    line=$(as_person server.example "$(lab_guide 'Invite a person')") && on "$pc" 'mkdir /home/data; echo offered >/home/data/set' || return
+    as_person "$pc" "$(lab_guide 'On each PC' | sed "s/LINE/$line/; s|--run-here|& --offer-dir /home/data|")" </dev/null || return
   done
   say "from the packages to three workers and logins: $((SECONDS - began)) s"
-  code_runs_on_other_pcs && wrong_steps_name_their_fix "$line" && second_week && lab_is_taken_back &&
+  code_runs_on_other_pcs && job_has_its_own_view && wrong_steps_name_their_fix "$line" && second_week && lab_is_taken_back &&
     shut_down new.example "${pcs[@]}"
 }
 
@@ -54,6 +54,15 @@ code_runs_on_other_pcs() {
     function=$(lab_guide 'Run something' python | as_person pc-1 'cat >where.py; python3 where.py') || return
   say "the shell line ran on $shell, and the function on $function"
   [[ $shell == *pc-[23] && $function == *pc-[23]* && $function != *pc-1* ]]
+}
+
+# Under the service's own restrictions. The job prints the offered file, and each thing that it should not find.
+job_has_its_own_view() {
+  local said script='cat /home/data/set; ls -d /var/lib/ciro-worker /etc/ciro-coordinator/* /home/person /run/*/*.sock 2>/dev/null
+    getent hosts server.example >/dev/null || echo no names; touch /home/data/new 2>/dev/null && echo writable; true'
+  said=$(as_person pc-1 "ciro-coordinator job run --type sh --payload $(printf %q "$script")") && [ "$said" = offered ] && return
+  say "a job in the sandbox has found: $said"
+  return 1
 }
 
 wrong_steps_name_their_fix() {

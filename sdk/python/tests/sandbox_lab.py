@@ -18,6 +18,7 @@ from run_user import User
 
 NOBODY = 65534
 PYTHON = os.path.realpath(sys.executable)
+HAS_REAL_GPU = "CIRO_TEST_TORCH" in os.environ
 # What the PCs' name server answers to every question.
 ADDRESS = "192.0.2.77"
 NVIDIA_SMI = r"""#!/bin/sh
@@ -60,8 +61,9 @@ class Pc:
         for made in (self.data, self.directory / "system", self.directory / "bin"):
             made.mkdir(parents=True)
         os.chown(self.data, NOBODY, NOBODY)
-        (self.directory / "bin/nvidia-smi").write_text(NVIDIA_SMI)
-        (self.directory / "bin/nvidia-smi").chmod(0o755)
+        if not HAS_REAL_GPU:
+            (self.directory / "bin/nvidia-smi").write_text(NVIDIA_SMI)
+            (self.directory / "bin/nvidia-smi").chmod(0o755)
         values = {"name": name, "directory": self.directory, "offered": json.dumps([*map(str, offered)])}
         (self.directory / "worker.toml").write_text(CONFIG.format(python=PYTHON, minor=sys.version_info[1], **values))
         self.program = Path(os.environ["CIRO_BIN_DIR"], "ciro-worker")
@@ -70,6 +72,8 @@ class Pc:
         self.command += [f"--coordinator={lab.devnet.nodes()[0]['p2p']}"]
         invitation = lab.devnet.administer("worker", "invite")
         self.env = {"PATH": f"{self.directory}/bin:/usr/sbin:/usr/bin:/sbin:/bin", **env}
+        if HAS_REAL_GPU:
+            self.env["PATH"] += f":{Path(shutil.which('nvidia-smi')).parent}"
         self.env["CIRO_WORKER__NETWORK__INVITATION"] = invitation
 
     def start(self, *before):
