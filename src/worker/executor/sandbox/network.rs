@@ -15,8 +15,8 @@ use crate::programs::{rlimits, wasm};
 const PROGRAM: &str = "slirp4netns";
 
 /// These addresses are reserved for documentation, so they hide no machine of a LAN.
-const NETWORK: &str = "--cidr=203.0.113.0/24";
-const NAME_SERVER: &str = "203.0.113.3";
+const NETWORK: &str = "--cidr=198.51.100.0/24";
+const NAME_SERVER: &str = "198.51.100.3";
 
 const OPTIONS: [&str; 7] = [
     "--configure",
