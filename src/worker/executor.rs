@@ -53,7 +53,7 @@ pub use failure::{Failure, FailureScope};
 pub use http::{ModelRules, Offer, Served, Server};
 pub use last_save::{End, LastSave, Record};
 pub use output::OutputPolicy;
-pub use own_view::OwnView;
+pub use own_view::{ClientCache, OwnView};
 pub use program::{Program, Sandboxed};
 pub use requested_save::{RequestedSave, SaveState};
 pub use sandbox::Sandboxes;

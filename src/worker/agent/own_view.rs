@@ -47,7 +47,8 @@ impl Agent {
         // Any other container starts from its image alone.
         let takes_cache = extras.container.is_none() || extras.has_runner();
         let has_cache = wish.may_use_cache && takes_cache && !extras.client.is_empty();
-        let cache = has_cache.then(|| self.parts.disk.client_caches.lend(&extras.client, work.key, wish.fresh_cache));
+        let (caches, room) = (&self.parts.disk.client_caches, self.parts.disk.measured().usage.for_jobs_bytes);
+        let cache = has_cache.then(|| caches.lend(&extras.client, work.key, wish.fresh_cache, room));
         OwnView { cache, offered: self.offered_to(&wish), project: wish.project }
     }
 

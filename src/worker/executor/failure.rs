@@ -36,8 +36,8 @@ impl Failure {
     pub(super) fn outgrew_disk() -> Self {
         Self::retryable(
             "output_too_large",
-            "the job's files have outgrown the disk space that this worker's owner offers; a job that saves while it \
-             runs needs room for them twice",
+            "the job's files have outgrown the disk space that this worker's owner offers; its ~/.cache counts too, and \
+             a job that saves while it runs needs room for its files twice",
         )
     }
 

@@ -10,7 +10,6 @@ use std::{fs, iter};
 
 use ciro_blobs::outputs::{PROJECT, TEMPORARY};
 
-use crate::files::client_caches::ClientCache;
 use crate::programs::enter::WORK;
 
 /// The place of the client's cache. For a job without one, it is an empty directory.
@@ -29,6 +28,10 @@ const CACHE_VARIABLES: [(&str, &str); 4] = [
     ("TRITON_CACHE_DIR", "/triton"),
     ("TORCHINDUCTOR_CACHE_DIR", "/torchinductor"),
 ];
+
+/// A job has the cache for as long as it holds this. The directory may not exist yet.
+#[derive(Debug)]
+pub struct ClientCache(pub PathBuf);
 
 #[derive(Clone, Debug, Default)]
 pub struct OwnView {

@@ -8,6 +8,7 @@
 //!
 //! * A cache is lent only to jobs of its client.
 //! * It is removed whole, and never while a job has it.
+//! * The caches that jobs bring along take at most half of the room for jobs, since they cannot give way to a job's files.
 
 use std::cmp::Reverse;
 use std::fs::{self, File};
@@ -20,22 +21,19 @@ use ciro_domain::Digest;
 use parking_lot::Mutex;
 
 use crate::attempts::running_attempts::Key;
-use crate::executor::{remove_tree, tree_bytes};
+use crate::executor::{ClientCache, remove_tree, tree_bytes};
 
 pub(crate) const DIRECTORY: &str = "caches";
 /// The extension of a cache that is being removed.
 const REMOVED: &str = "removed";
 
-/// A job has the cache for as long as it holds this. The directory may not exist yet.
-#[derive(Debug)]
-pub struct ClientCache(pub PathBuf);
-
 struct Entry {
     cache: Arc<ClientCache>,
     client: String,
     number: u64,
-    /// `None` if it must be measured.
-    bytes: Option<u64>,
+    /// At the last measurement, and whether a job may have changed it since.
+    bytes: u64,
+    is_changed: bool,
     used_at: SystemTime,
     /// The attempts that may have it now.
     attempts: Vec<Key>,
@@ -74,27 +72,44 @@ impl ClientCaches {
             };
             let used_at = found.metadata().and_then(|about| about.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
             let cache = Arc::new(ClientCache(found.path()));
-            entries.push(Entry { cache, client: client.to_owned(), number, bytes: None, used_at, attempts: vec![] });
+            let client = client.to_owned();
+            entries.push(Entry { cache, client, number, bytes: 0, is_changed: true, used_at, attempts: vec![] });
         }
         Self { root, entries: Mutex::new(entries) }
     }
 
-    /// With `is_fresh`, an empty cache takes the place of the client's.
-    pub fn lend(&self, name: &str, attempt: Key, is_fresh: bool) -> Arc<ClientCache> {
+    /// With `is_fresh`, an empty cache takes the place of the client's. `room` is that for all jobs and caches.
+    pub fn lend(&self, name: &str, attempt: Key, is_fresh: bool, room: u64) -> Arc<ClientCache> {
         let client = hex::encode(&Digest::of(name.as_bytes()).0[..16]);
         let mut entries = self.entries.lock();
+        let lent_bytes: u64 = entries.iter().filter(|entry| entry.is_lent()).map(|entry| entry.bytes).sum();
+        let fits = |entry: &Entry| entry.is_lent() || entry.bytes <= (room / 2).saturating_sub(lent_bytes);
         let newest = entries.iter_mut().filter(|entry| entry.client == client).max_by_key(|entry| entry.number);
         let last_number = newest.as_ref().map_or(0, |entry| entry.number);
-        if let Some(entry) = newest.filter(|_| !is_fresh) {
-            entry.bytes = None;
-            entry.attempts.push(attempt);
-            return Arc::clone(&entry.cache);
+        match newest.filter(|_| !is_fresh) {
+            Some(entry) if fits(entry) => {
+                entry.is_changed = true;
+                entry.attempts.push(attempt);
+                return Arc::clone(&entry.cache);
+            }
+            Some(entry) => {
+                tracing::info!(client = name, entry.bytes, room, "a client's cache is too large, and is emptied")
+            }
+            None => {}
         }
         // By the time, since a cache of this client may be on its way out.
         let number = clock::now().0.max(last_number + 1);
         let cache = Arc::new(ClientCache(self.root.join(format!("{client}-{number}"))));
         let (used_at, attempts) = (SystemTime::UNIX_EPOCH, vec![attempt]);
-        entries.push(Entry { cache: Arc::clone(&cache), client, number, bytes: None, used_at, attempts });
+        entries.push(Entry {
+            cache: Arc::clone(&cache),
+            client,
+            number,
+            bytes: 0,
+            is_changed: true,
+            used_at,
+            attempts,
+        });
         cache
     }
 
@@ -103,20 +118,22 @@ impl ClientCaches {
         while let Some(replaced) = self.take_idle(true) {
             remove(&replaced.cache.0);
         }
-        let changed = self.entries.lock().iter().filter(|it| it.bytes.is_none()).map(|it| it.cache.0.clone()).collect();
+        let changed = self.entries.lock().iter().filter(|it| it.is_changed).map(|it| it.cache.0.clone()).collect();
         let measured: Vec<(u64, PathBuf)> = measure_all(changed);
         let mut sizes = Sizes::default();
         for entry in self.entries.lock().iter_mut() {
-            let bytes = entry.bytes.or(measured.iter().find(|(_, path)| *path == entry.cache.0).map(|it| it.0));
+            let found = measured.iter().find(|(_, path)| *path == entry.cache.0);
+            entry.bytes = found.map_or(entry.bytes, |(bytes, _)| *bytes);
             if !entry.attempts.is_empty() {
                 note_use(entry);
             }
             if entry.is_lent() {
                 entry.attempts.retain(|key| running.contains(key));
-                sizes.lent.push((bytes.unwrap_or(0), entry.attempts.clone()));
+                sizes.lent.push((entry.bytes, entry.attempts.clone()));
             } else {
-                (entry.bytes, entry.attempts) = (bytes, vec![]);
-                sizes.idle_bytes += bytes.unwrap_or(0);
+                entry.is_changed &= found.is_none();
+                entry.attempts.clear();
+                sizes.idle_bytes += entry.bytes;
             }
         }
         sizes
@@ -128,7 +145,7 @@ impl ClientCaches {
         while freed < bytes
             && let Some(entry) = self.take_idle(false)
         {
-            freed += entry.bytes.unwrap_or_else(|| bytes_in(&entry.cache.0));
+            freed += if entry.is_changed { bytes_in(&entry.cache.0) } else { entry.bytes };
             remove(&entry.cache.0);
         }
         freed
@@ -177,7 +194,7 @@ mod tests {
     const KEY: Key = (JobId([1; 16]), 1);
 
     fn filled(caches: &ClientCaches, client: &str, is_fresh: bool) -> Arc<ClientCache> {
-        let cache = caches.lend(client, KEY, is_fresh);
+        let cache = caches.lend(client, KEY, is_fresh, u64::MAX);
         fs::create_dir_all(&cache.0).unwrap();
         fs::write(cache.0.join("model"), [1; 8_192]).unwrap();
         caches.measure(&[KEY]);
@@ -200,13 +217,23 @@ mod tests {
     }
 
     #[test]
+    fn the_caches_that_jobs_bring_along_leave_half_of_the_room() {
+        let directory = tempfile::tempdir().unwrap();
+        let caches = ClientCaches::open(directory.path());
+        let [ann, ben] = ["ann", "ben"].map(|client| filled(&caches, client, false).0.clone());
+        let room = caches.measure(&[]).idle_bytes;
+        let lent = ["ann", "ann", "ben"].map(|client| caches.lend(client, KEY, false, room));
+        assert!(lent[0].0 == ann && lent[1].0 == ann && lent[2].0 != ben);
+    }
+
+    #[test]
     fn a_fresh_cache_replaces_the_old_one_when_its_last_job_has_ended() {
         let directory = tempfile::tempdir().unwrap();
         let caches = ClientCaches::open(directory.path());
         let (old, fresh) = (filled(&caches, "ann", false), filled(&caches, "ann", true));
-        assert!(old.0.exists() && old.0 != fresh.0 && caches.lend("ben", KEY, false).0 != fresh.0);
+        assert!(old.0.exists() && old.0 != fresh.0 && caches.lend("ben", KEY, false, u64::MAX).0 != fresh.0);
         let restarted = ClientCaches::open(directory.path());
         assert!(restarted.measure(&[]).idle_bytes >= 8_192 && !old.0.exists());
-        assert_eq!(restarted.lend("ann", KEY, false).0, fresh.0);
+        assert_eq!(restarted.lend("ann", KEY, false, u64::MAX).0, fresh.0);
     }
 }

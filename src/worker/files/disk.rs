@@ -114,9 +114,10 @@ impl Disk {
         for (bytes, key) in &mut attempts {
             *bytes += caches.lent.iter().filter(|(_, keys)| keys.contains(key)).map(|(lent, _)| lent).sum::<u64>();
         }
+        let returned: u64 = caches.lent.iter().filter(|(_, keys)| keys.is_empty()).map(|(bytes, _)| bytes).sum();
         let mut measured = self.state.measured.lock();
         // After the first measurement beyond the limit, the cache and the rest get their chance to shrink.
-        let excess = usage.excess().min(measured.usage.excess()).saturating_sub(copies);
+        let excess = usage.excess().min(measured.usage.excess()).saturating_sub(copies + returned + caches.idle_bytes);
         let largest = attempts.into_iter().max().filter(|(bytes, _)| excess > 0 && *bytes >= excess);
         let capacity_bytes = self.limit.into_iter().chain(space.map(|(used, free)| used + free)).min();
         let too_large = largest.map(|(_, key)| key);

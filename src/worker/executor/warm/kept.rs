@@ -26,10 +26,10 @@ use crate::attempts::running_attempts::{Cause, Key};
 use crate::executor::background::QUIET;
 use crate::executor::container::kept::{Image, Live};
 use crate::executor::output::{Sink, Taken};
+use crate::executor::own_view::ClientCache;
 use crate::executor::pipes::{self, PipeState, Watched};
 use crate::executor::workspace::AttemptDir;
 use crate::executor::{Attempt, AttemptResult, Extras, Failure, InputSource, Process, SharedTree, launch, process};
-use crate::files::client_caches::ClientCache;
 use crate::files::job_logs::{AttemptLog, Stream};
 
 /// A process lives this much longer than its first job may take. It gets no job that could outlast that.
