@@ -8,6 +8,7 @@
 //! * If anything is left out that is not [`Omitted`], the archive has a file that names it: [`NOTICE`].
 //! * Equal trees give equal archives, wherever they lie.
 
+mod changes;
 mod largest;
 mod omitted;
 
@@ -17,6 +18,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Component, Path, PathBuf};
 
+use self::changes::CHANGES;
 use self::omitted::Filter;
 pub use self::omitted::{Omitted, PROJECT, TEMPORARY, Temporary};
 use super::archive::{self, Content, ENTRIES_MAX, Entries, Error, PATH_MAX, at};
@@ -39,9 +41,6 @@ const TOO_LARGE: &str = "the result would be too large";
 const DROPPED: &str =
     "the files of /tmp and /var/tmp were dropped, because the others would not have fitted beside them";
 const TOO_MANY: &str = "there are too many files, so the largest were kept";
-
-/// One entry is kept for the notice.
-const NAMES_MAX: usize = ENTRIES_MAX - 1;
 
 /// A directory that nothing changes any more.
 pub struct Outputs<'a> {
@@ -146,7 +145,7 @@ impl Outputs<'_> {
         if let Some(tree) = tree {
             return Ok(tree);
         }
-        let chosen = largest::choose(self.root, &filter, NAMES_MAX);
+        let chosen = largest::choose(self.root, &filter, names_max(&filter));
         self.walk_through(&filter, Some(chosen))?.ok_or(Error::TooMany)
     }
 
@@ -174,6 +173,9 @@ impl Outputs<'_> {
         while let Some(turn) = walk.turns.pop_first().filter(|_| !walk.has_too_many) {
             let done = if turn.is_link { walk.copy(&turn) } else { walk.list(&turn) };
             walk.unless_unreadable(&turn.name, done).map_err(at(&turn.name))?;
+        }
+        if let Some(text) = filter.changes.as_ref().map(|it| it.borrow().text()).filter(|text| !text.is_empty()) {
+            walk.tree.entries.insert(CHANGES.into(), Content::Text(text));
         }
         Ok((!walk.has_too_many).then_some(walk.tree))
     }
@@ -212,9 +214,14 @@ impl Outputs<'_> {
     }
 }
 
+/// One entry is kept for the notice, and one for the changes.
+fn names_max(filter: &Filter<'_>) -> usize {
+    ENTRIES_MAX - 1 - usize::from(filter.changes.is_some())
+}
+
 impl Walk<'_> {
     fn list(&mut self, directory: &Turn) -> io::Result<()> {
-        let (names, has_more) = self.first_names(directory, NAMES_MAX - self.seen)?;
+        let (names, has_more) = self.first_names(directory, names_max(self.filter) - self.seen)?;
         if has_more && self.chosen.is_none() && !directory.is_copy {
             self.has_too_many = true;
             return Ok(());
@@ -257,8 +264,13 @@ impl Walk<'_> {
             link.name.ancestors().skip(1).any(is_copied)
         };
         let target = self.outputs.resolve(&link.source);
+        let is_listed = || {
+            let text = self.outputs.root.join(&link.source).read_link();
+            text.is_ok_and(|text| self.filter.lists_link(&link.source, &text))
+        };
         let is_omitted = match &target {
             Some(target) => self.filter.hides(target),
+            None if is_listed() => true,
             None => self.outputs.follow(&link.source).is_some_and(|path| self.filter.is_shared(&path)),
         };
         if is_omitted {

@@ -192,7 +192,7 @@ class Terminal:
         return code
 
 
-OURS = ("ciro-output.log", ".ciro-fetched")
+OURS = (".ciro-changes", "ciro-output.log", ".ciro-fetched")
 
 
 def write(directory, files):

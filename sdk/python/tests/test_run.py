@@ -54,10 +54,10 @@ def test_what_the_command_has_written_comes_back_and_nothing_else(user):
     done = user.run(*options, "MODE=fast", "python", "train.py", cwd=user.project / "src", KEY="abcdef")
 
     assert done.stdout == "2 1,2 \nread-only\n" and "\n0.1 fast abc\n" in done.stderr
-    written = ["out/model", "data/cache", "ciro-parent/up", "ciro-home/notes", "old.pt"]
+    written = ["out/model", "data/cache", "ciro-parent/up", "ciro-home/notes", "old.pt", "ciro-tmp/forgotten"]
     assert user.fetched() == dict.fromkeys(written, "new") and read(user.project) == before
     assert sorted((user.directory() / "ciro-output.log").read_text()) == sorted(f"{done.stdout}0.1 fast abc\n")
-    for text in ["left out: .env, out", "TMPDIR, and were not saved: forgotten", "~/.netrc", "not saved: src/outward"]:
+    for text in ["left out: .env, out", "ciro-tmp/ has", "~/.netrc", "not saved: src/outward"]:
         assert text in done.stderr
     job = user.job()
     assert f"and cost {job['owed']}\n" in done.stderr and 0 < int(job["owed"]) < int(job["price"])

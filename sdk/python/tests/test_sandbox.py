@@ -35,6 +35,23 @@ def uses():
     return os.path.getsize(os.path.expanduser("~/.cache/uses")), sys.calls
 print(uses.remote(), uses.remote())
 """
+SPLIT = """
+import os, pathlib, shutil, tempfile
+os.mkdir("data/val")
+os.rename("data/train/2 \u00e9.txt", "data/val/2.txt")
+pathlib.Path("data/dog").rename("data/val/dog")
+for name in ("old", "anew"):
+    shutil.rmtree(f"data/{name}")
+os.mkdir("data/anew")
+open("data/anew/7.txt", "w").close()
+for name in ("gone.json", "gone.py"):
+    os.remove(name)
+os.mkdir("subset")
+os.symlink(os.path.abspath("data/train/1.txt"), "subset/one")
+with tempfile.NamedTemporaryFile("w", delete=False) as file:
+    file.write("weights")
+os.replace(file.name, "model")
+"""
 SEARCH = """
 find / -path /proc -prune -o -path /sys -prune -o -path /usr -prune -o -path /opt -prune -o \
   \\( -name of-cy -o -name 'worker.*' -o -type s -o -name 'nvidia[0-9]' \\) -print 2>/dev/null
@@ -95,7 +112,7 @@ def test_a_job_reaches_the_lan_and_names_but_not_the_loopback(lab, user):
         program = f"""if True:
             import socket
             print(socket.gethostbyname("nas.example"), socket.gethostbyname(socket.gethostname())[:4])
-            for place in [("{own_address}", {server.server_port}), ("127.0.0.1", {port}), ("203.0.113.2", {port})]:
+            for place in [("{own_address}", {server.server_port}), ("127.0.0.1", {port}), ("198.51.100.2", {port})]:
                 with socket.socket() as one:
                     one.settimeout(5)
                     print(one.connect_ex(place) == 0)
@@ -132,6 +149,19 @@ def test_a_run_feels_like_one_at_home(user):
     first = user.name
     assert shown(user, "cat data/*") == "abc"
     assert shown(user, "cat /var/tmp/v data/b.txt", "--from", first) == "var\nchanged\n"
+
+
+def test_what_a_run_has_moved_removed_or_linked_stays_so_in_the_runs_that_continue_it(lab, user):
+    names = ["train/1.txt", "train/2 \u00e9.txt", "dog/3.txt", "old/deep/4.txt", "anew/5.txt", "anew/sub/6.txt"]
+    user.write({f"data/{name}": name for name in names} | {"gone.json": "{}", "gone.py": "", "split.py": SPLIT})
+    state = "find data subset gone.json 2>/dev/null | sort; cat subset/* model"
+    done = user.run("sh", "-c", f"python split.py && cp model /tmp/uv-vis.csv && {state}")
+    assert "links to data files" in done.stderr and "ciro-tmp/uv-vis.csv" in user.fetched()
+    assert "data/val/dog/3.txt" in done.stdout and done.stdout.endswith("train/1.txtweights")
+    for _ in range(2):
+        assert shown(user, f"test -e gone.py && {state}", "--from", user.name) == done.stdout
+    user("rm", "--yes", user.name)
+    assert shown(user, state, "--from", user.name) == done.stdout
 
 
 def test_each_client_keeps_its_own_cache_for_runs_and_functions(lab, user):

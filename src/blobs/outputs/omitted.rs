@@ -3,6 +3,7 @@
 //!
 //! The job is paused while they are found, and may have many links. So a link costs one system call.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{DirEntry, File};
@@ -13,7 +14,16 @@ use std::path::{Component, Path, PathBuf};
 
 use nix::fcntl::{OFlag, readlinkat};
 
-/// The file in which a run lists what its client has sent. Its records are `SIZE SP MTIME_NS SP PATH NUL`.
+use super::changes::{CHANGES, Changes};
+
+/// The file in which a run lists what its client has sent. Each record ends with NUL:
+///
+/// ```text
+/// SIZE MTIME_NS PATH    a file or a link
+/// under PATH            a directory that lies over sent files
+/// list removals         all is in place, so a save lists as [`Changes`] what is missing
+/// list links            and the links that lead to no output
+/// ```
 const SENT: &str = ".ciro-sent";
 
 /// The files that a longer list names beyond this many bytes are saved.
@@ -28,24 +38,22 @@ pub const PROJECT: &str = "project";
 /// Has a directory for each of a run's temporary ones, in its last save.
 pub const TEMPORARY: &str = ".ciro-temporary";
 
-/// The beginnings of the names under which libraries and tools keep their own files in a temporary directory.
-const TEMPORARY_CACHES: [&str; 16] = [
+/// The beginnings of the names under which libraries and tools keep their own files in a temporary directory. Nobody would
+/// give a result such a name.
+const TEMPORARY_CACHES: [&str; 13] = [
     ".tensorboard-info",
     "__pycache__",
     "hsperfdata_",
     "joblib_memmapping_",
-    "matplotlib-",
     "node-compile-cache",
     "ompi.",
-    "pip-",
     "pymp-",
     "pytest-of-",
     "tmpxft_",
     "torchelastic_",
     "torchinductor_",
-    "uv-",
     "v8-compile-cache",
-    "vscode-",
+    "vscode-typescript",
 ];
 
 const PRIVATE: [&str; 16] = [
@@ -98,14 +106,36 @@ pub(super) struct Filter<'a> {
     omitted: &'a Omitted,
     sent: BTreeMap<PathBuf, Version>,
     pub temporary: Temporary,
+    /// `None` unless the run asks for them.
+    pub changes: Option<RefCell<Changes>>,
+    lists_links: bool,
 }
 
 impl<'a> Filter<'a> {
     pub fn new(omitted: &'a Omitted, root: &Path) -> Self {
         // Without a readable list, all files are saved.
         let list = omitted.is_run.then(|| read_list(&root.join(SENT)).ok()).flatten().unwrap_or_default();
-        let sent = list.split_inclusive(|byte| *byte == 0).filter_map(parse_record).collect();
-        Self { omitted, sent, temporary: omitted.temporary }
+        let records = || list.split_inclusive(|byte| *byte == 0).filter_map(|record| record.strip_suffix(b"\0"));
+        let asks = |wish: &[u8]| records().any(|record| record == wish);
+        let sent: BTreeMap<PathBuf, Version> = records().filter_map(parse_record).collect();
+        let changes = asks(b"list removals").then(|| {
+            let mut changes = Changes::default();
+            sent.keys().for_each(|name| changes.check_file(root, name));
+            for name in records().filter_map(|record| record.strip_prefix(b"under ")) {
+                changes.check_directory(root, Path::new(OsStr::from_bytes(name)));
+            }
+            RefCell::new(changes)
+        });
+        Self { omitted, sent, temporary: omitted.temporary, changes, lists_links: asks(b"list links") }
+    }
+
+    /// Adds a link to the [`Changes`], unless it was sent. Returns whether the run asks for that.
+    pub fn lists_link(&self, name: &Path, target: &Path) -> bool {
+        let changes = self.changes.as_ref().filter(|_| self.lists_links);
+        if let Some(changes) = changes.filter(|_| !self.sent.contains_key(name)) {
+            changes.borrow_mut().add_link(name, target);
+        }
+        changes.is_some()
     }
 
     /// Whether an entry of the open `directory` is omitted. `above` is the path of that below the root.
@@ -121,7 +151,9 @@ impl<'a> Filter<'a> {
                 true
             }
             Ok(kind) if kind.is_symlink() && !self.omitted.shared.is_empty() => {
-                readlinkat(directory, name.as_os_str()).is_ok_and(|target| self.is_shared(Path::new(&target)))
+                let target = readlinkat(directory, name.as_os_str()).map(PathBuf::from).ok();
+                let shared = target.filter(|target| self.is_shared(target));
+                shared.inspect(|target| _ = self.lists_link(&above.join(name), target)).is_some()
             }
             Ok(kind) if kind.is_file() && !self.sent.is_empty() => {
                 self.is_unchanged(&above.join(name), || entry.metadata())
@@ -142,9 +174,9 @@ impl<'a> Filter<'a> {
 
     fn is_unsaved_path(&self, name: &Path) -> bool {
         let Ok(below) = name.strip_prefix(TEMPORARY) else {
-            return name == Path::new(SENT) || CACHES.iter().any(|cache| name.starts_with(cache));
+            let is_replaced = name == Path::new(CHANGES) && self.changes.is_some();
+            return name == Path::new(SENT) || is_replaced || CACHES.iter().any(|cache| name.starts_with(cache));
         };
-        let is_cache = |top: &OsStr| TEMPORARY_CACHES.iter().any(|start| top.as_bytes().starts_with(start.as_bytes()));
         self.temporary != Temporary::Kept || below.iter().nth(1).is_some_and(is_cache)
     }
 
@@ -155,6 +187,12 @@ impl<'a> Filter<'a> {
             about.is_file() && (about.len(), modified_ns) == *sent
         })
     }
+}
+
+fn is_cache(name: &OsStr) -> bool {
+    let name = name.as_bytes();
+    let is_lock_of_uv = name.starts_with(b"uv-") && name.ends_with(b".lock");
+    is_lock_of_uv || TEMPORARY_CACHES.iter().any(|start| name.starts_with(start.as_bytes()))
 }
 
 fn is_private(name: &OsStr) -> bool {
@@ -172,7 +210,7 @@ fn read_list(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn parse_record(record: &[u8]) -> Option<(PathBuf, Version)> {
-    let mut fields = record.strip_suffix(b"\0")?.splitn(3, |byte| *byte == b' ');
+    let mut fields = record.splitn(3, |byte| *byte == b' ');
     let size = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
     let modified_ns = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
     Some((OsStr::from_bytes(fields.next()?).into(), (size, modified_ns)))

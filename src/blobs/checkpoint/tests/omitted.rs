@@ -69,6 +69,24 @@ fn a_run_omits_private_names_and_the_unchanged_files_of_its_client() {
 }
 
 #[test]
+fn a_run_that_asks_gets_a_list_of_its_removals_and_links_for_which_nothing_outside_is_looked_up() {
+    let mut job = Job::with_shared_data(true);
+    job.write("p/same p/gone\t p/tree/deep/a .ciro-changes");
+    job.list_as_sent(&["p/same", "p/gone\t", "p/tree/deep/a"]);
+    job.append(".ciro-sent", "0 0 ../missing\x000 0 /missing\x000 0 p/out/missing\0under p/out\0");
+    fs::remove_file(job.path("p/gone\t")).unwrap();
+    fs::remove_dir_all(job.path("p/tree")).unwrap();
+    symlink("/dev", job.path("p/out")).unwrap();
+    symlink("/work/data/a", job.path("p/data")).unwrap();
+    let listed = |job: &mut Job| unpacked(&bytes(&job.pack(&[]).0)).unwrap()[Path::new(".ciro-changes")].clone();
+    assert_eq!(listed(&mut job).unwrap().0, b"text", "the earlier list stays until all is in place");
+    job.append(".ciro-sent", "list removals\0list links\0");
+    let expected = "link\tp/data\t/work/data/a\nlink\tp/out\t/dev\nremoved\tp/gone\\t\nremoved\tp/tree\n";
+    assert_eq!(listed(&mut job).unwrap().0, expected.as_bytes());
+    assert_eq!(job.saved_files(), (".ciro-changes".to_owned(), vec![]));
+}
+
+#[test]
 fn a_list_that_is_damaged_or_no_file_omits_nothing() {
     let mut job = Job::with_shared_data(true);
     job.write("a");

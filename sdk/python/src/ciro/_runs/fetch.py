@@ -17,7 +17,7 @@ from .._errors import ApiError, CiroError
 from .._transport import Transport
 from .archives import LAST, Archive, Archives, Version, archives_of, downloaded, why_missing
 from .directory import EARLIER, OF_ATTEMPT, changed_files, drafts_in, place, record_in
-from .on_worker._ciro_run.plan import LOG
+from .on_worker._ciro_run.plan import CHANGES, LOG
 from .run import Run, read
 from .screen import say
 from .unpacking import Draft
@@ -111,7 +111,7 @@ def _fetched_before(directory: Path, run: Run, what: str, why: str) -> Fetched:
     if not record.get("files") or "arriving" in record:
         raise CiroError("files_gone", why or f"{directory} has a part of newer files", f"{run.name} {what}.")
     missing = {name for name in changed_files(directory) if not (directory / name).exists()}
-    sizes = {name: stamp[0] for name, stamp in record["files"].items() if name not in missing}
+    sizes = {name: stamp[0] for name, stamp in record["files"].items() if name not in missing and _is_shown(name)}
     losses = [
         *record.get("losses", []),
         *[f"files that were deleted here cannot be fetched again: {why}"] * bool(missing),
@@ -144,12 +144,16 @@ async def _bring(run: Run, archive: Archive, archives: Archives, directory: Path
             losses.append(
                 f"these were being written, and are missing or older: {archive.left_out.replace('project/', '')}"
             )
-        sizes = {name: source.stat().st_size for name, source in sources.items()}
+        sizes = {name: source.stat().st_size for name, source in sources.items() if _is_shown(name)}
         about = {"version": archive.version, "sha256": archive.download.sha256, "has_ended": run.has_ended}
         about |= {"is_whole": archive.is_whole, "notes": newest.notes, "losses": losses}
         place(directory, sources, about | {"lacks_saved_files": lacks_saved_files})
     losses = [loss, *losses] if loss else losses
     return Fetched(directory, archive.version, archive.is_whole, sizes, newest.notes, losses, lacks_saved_files)
+
+
+def _is_shown(name: str) -> bool:
+    return name.rpartition("/")[2] != CHANGES
 
 
 def _older(run: Run, archives: Archives) -> dict[str, Archive]:

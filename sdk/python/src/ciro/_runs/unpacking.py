@@ -18,7 +18,7 @@ from typing import IO
 from .._errors import CiroError
 from . import ages
 from .on_worker._ciro_run.names import some
-from .on_worker._ciro_run.plan import END, HOME, LEFT_OUT, LOG, PROJECT, TEMPORARY, is_private
+from .on_worker._ciro_run.plan import CHANGES, END, HOME, LEFT_OUT, LOG, PROJECT, TEMPORARY, is_private
 
 _HOME, _PARENT, TMP = "ciro-home", "ciro-parent", "ciro-tmp"
 _VAR_TMP = "var-tmp"
@@ -106,8 +106,10 @@ def _notes_in(content: bytes) -> list[str]:
 
 
 def _local_name(parts: tuple[str, ...]) -> str | None:
-    """The path below the run's directory for one below `outputs`. None for our own hidden files."""
+    """The path below the run's directory for one below `outputs`. None for our files that no later run needs."""
     top, *rest = parts
+    if parts == (CHANGES,):
+        return CHANGES
     if top == TEMPORARY and rest[1:]:
         name = "/".join([TMP, *rest[rest[0] != _VAR_TMP :]])
     elif rest and top in (PROJECT, HOME) and parts != (PROJECT, LOG):
@@ -120,6 +122,8 @@ def _local_name(parts: tuple[str, ...]) -> str | None:
 def name_on_worker(parts: tuple[str, ...]) -> str | None:
     """The path below `outputs` for one below the run's directory. None for a file that no run starts with."""
     top, *rest = parts
+    if parts == (CHANGES,):
+        return CHANGES
     if top == LOG or top.startswith(".ciro-") or any(map(is_private, parts)):
         return None
     temporary = [TEMPORARY, *rest] if rest[:1] == [_VAR_TMP] else [TEMPORARY, "tmp", *rest]

@@ -20,7 +20,7 @@ _PIP_WHEELS = (f"{os.path.dirname(os.__file__)}/ensurepip/_bundled/pip-*.whl", "
 
 
 class Unsuitable(Exception):
-    """The worker cannot run the packages that the client has sent."""
+    """The worker cannot run what the client has sent."""
 
 
 def prepare(plan: Plan, files: str, outputs: str, project: str) -> dict[str, str]:
@@ -36,6 +36,8 @@ def prepare(plan: Plan, files: str, outputs: str, project: str) -> dict[str, str
     if plan["python"]:
         venv, site = os.path.join(scratch, ".ciro-venv"), os.path.join(files, SITE)
         _make_venv(plan["python"], venv, site, project)
+        if has_own_view(scratch):
+            _let_renames_cross_mounts(venv)
         variables["VIRTUAL_ENV"] = venv
         variables["PATH"] = f"{venv}/bin:{site}/bin:{variables.get('PATH', os.defpath)}"
     elif not shutil.which("python"):
@@ -131,6 +133,13 @@ def _make_venv(python: Python, venv: str, site: str, project: str) -> None:
         file.writelines(f"import sys; sys.path.append({path!a})\n" for path in own)
         file.writelines(f"import site; site.addsitedir({path!a})\n" for path in [site, *of_image])
     _add_pip(venv, packages)
+
+
+def _let_renames_cross_mounts(venv: str) -> None:
+    packages = os.path.join(venv, "lib", f"python{_VERSION}", "site-packages")
+    shutil.copyfile(os.path.join(os.path.dirname(__file__), "renames.py"), os.path.join(packages, "_ciro_renames.py"))
+    with open(os.path.join(packages, "_ciro_renames.pth"), "w") as file:
+        file.write("import _ciro_renames; _ciro_renames.install()\n")
 
 
 def _add_pip(venv: str, packages: str) -> None:

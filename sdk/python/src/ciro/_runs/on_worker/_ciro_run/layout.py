@@ -6,6 +6,7 @@ Invariants
 
 * A file that an earlier attempt has saved stays. So does one of an earlier run, unless today's code has a source file
   of that name.
+* Likewise, a file that it has removed stays removed.
 * An earlier run leaves no empty directory: it may be the rest of data that this run does not have.
 * A copy is in the list of sent files before it exists, and appears whole. So no save takes it for a result.
 """
@@ -20,6 +21,7 @@ import sys
 import time
 from collections.abc import Iterator
 
+from . import changes
 from .names import some
 from .plan import CODE, DATA, END, HOME, LEFT_OUT, LOG, OWNER, PROJECT, SENT, SOURCE_SUFFIXES, TIMES, Head, Plan
 
@@ -43,7 +45,7 @@ def is_second_name(path: str, outputs: str) -> bool:
     return path != usual and os.path.isdir(path) and os.path.isdir(usual) and os.path.samefile(path, usual)
 
 
-def lay_out(plan: Plan, files: str, outputs: str, copies_data: bool) -> None:
+def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
     is_new_job = _take_over(outputs)
     has_earlier_run = is_new_job and plan["earlier_run_ns"] is not None
     if has_earlier_run:
@@ -58,17 +60,26 @@ def lay_out(plan: Plan, files: str, outputs: str, copies_data: bool) -> None:
     _copy(
         {name: it for name, it in sources.items() if name not in kept}, outputs, _times(files, plan["earlier_run_ns"])
     )
-    if not os.path.ismount(outputs):
-        kept.update(_add_data(data, outputs, copies_data))
-    elif has_earlier_run:
-        kept.update(name for name, source in data.items() if _differs(os.path.join(outputs, name), source))
+    if is_overlay := os.path.ismount(outputs):
+        _list_directories_over(data, outputs)
+        kept.update(name for name in data if has_earlier_run and _differs(os.path.join(outputs, name), data[name]))
+    else:
+        kept.update(_add_data(data, outputs, has_own_view))
     kept.update(_link(plan["links"], outputs))
+
+    def is_as_sent(name: str) -> bool:
+        if is_overlay and name in data:
+            return not _differs(os.path.join(outputs, name), data[name])
+        return name not in kept and not (is_new_job and name in sources and name.endswith(SOURCE_SUFFIXES))
+
+    removed = changes.repeat(outputs, [*sources, *data, *plan["links"]], is_as_sent, has_own_view)
     _add_profiles(outputs)
     if plan["head"]:
         _add_repository(plan["head"], os.path.join(outputs, PROJECT, ".git"))
     if is_new_job:
         _tell("today's code replaces the earlier run's", replaced)
         _tell("warning: these stay as the earlier run has left them; rename the project's to use them", kept)
+        _tell("the earlier run has moved or removed these, and they stay so", removed)
 
 
 def _take_over(outputs: str) -> bool:
@@ -141,11 +152,27 @@ def _link(targets: dict[str, str], outputs: str) -> list[str]:
         except FileExistsError:
             taken.append(name)
     os.close(place)
+    with open(os.path.join(outputs, SENT), "ab") as listed:
+        listed.writelines(_record(name, 0, -1) for name in targets)
     return taken
 
 
+def _list_directories_over(data: Sources, outputs: str) -> None:
+    """There the worker looks for the overlay's marks of removed files."""
+    directories: set[str] = set()
+    for name in data:
+        while (name := os.path.dirname(name)) and name not in directories:
+            directories.add(name)
+    with open(os.path.join(outputs, SENT), "ab") as listed:
+        listed.writelines(b"under %b\0" % os.fsencode(name) for name in directories)
+
+
 def _differs(path: str, source: os.DirEntry[str]) -> bool:
-    return not os.path.exists(path) or os.stat(path).st_mtime_ns != source.stat().st_mtime_ns
+    """A file that a save has brought back has another mode than the read-only data."""
+    with contextlib.suppress(OSError):
+        found, sent = os.lstat(path), source.stat()
+        return (found.st_mtime_ns, found.st_mode) != (sent.st_mtime_ns, sent.st_mode)
+    return True
 
 
 def _add_profiles(outputs: str) -> None:

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Iterator
 
 from .layout import is_second_name
 from .names import some
-from .plan import HOME, PROJECT, is_private
+from .plan import DATA, HOME, PROJECT, is_private
 
 
-def notes_on(files: str, outputs: str, own_names: set[str], own_links: Iterable[str]) -> list[str]:
+def notes_on(files: str, outputs: str, own_names: set[str], own_links: Iterable[str], has_own_view: bool) -> list[str]:
     """`own_names` were beside `outputs` before the command, and the runner has made `own_links` below it."""
     ours = {os.path.join(outputs, name) for name in (f"{HOME}/.cache", f"{PROJECT}/.git", *own_links)}
-    private, links, moved = _tidy(files, outputs, ours)
+    private, links, moved = _tidy(files, outputs, ours, has_own_view)
     above = [name for name in os.listdir(os.path.dirname(outputs)) if name not in own_names and name[0] != "."]
     found = {
         "these have private names, and were not saved": private,
@@ -28,8 +28,8 @@ def notes_on(files: str, outputs: str, own_names: set[str], own_links: Iterable[
     return [f"{what}: {some(sorted(names))}" for what, names in found.items() if names]
 
 
-def _tidy(files: str, outputs: str, ours: set[str]) -> tuple[list[str], list[str], list[str]]:
-    """Returns the private names, the links that it has removed, and the links to data that the command has made."""
+def _tidy(files: str, outputs: str, ours: set[str], has_own_view: bool) -> tuple[list[str], list[str], list[str]]:
+    """Returns the private names, the links that lead elsewhere, and the links to data that the command has made."""
     private, links, moved = [], [], []
     shared, inside = f"{files}/.ciro-", os.path.realpath(outputs) + "/"
     for entry in (entry for entry in entries_below(outputs) if entry.path not in ours):
@@ -42,17 +42,32 @@ def _tidy(files: str, outputs: str, ours: set[str]) -> tuple[list[str], list[str
                     moved.append(_shown(entry.path, outputs))
             elif not (os.path.exists(entry.path) and os.path.realpath(entry.path).startswith(inside)):
                 links.append(_shown(entry.path, outputs))
-                _remove(entry.path)
+                # With its own view, the worker lists such a link for a later run.
+                if not has_own_view:
+                    _remove(entry.path)
+            elif _is_data_below_overlay(entry.path, files, outputs):
+                moved.append(_shown(entry.path, outputs))
         elif not entry.is_file() and not entry.is_dir():
             _remove(entry.path)
     return private, links, moved
 
 
-def note_on_temporary(temporary: str) -> list[str]:
-    """For a worker of 0.7.0, which does not save them."""
+def _is_data_below_overlay(link: str, files: str, outputs: str) -> bool:
+    top, _, rest = os.path.relpath(os.path.realpath(link), outputs).partition("/")
+    name = os.path.join(PROJECT if is_second_name(os.path.join(outputs, top), outputs) else top, rest)
+    sent = (os.path.join(files, tree, name) for tree in os.listdir(files) if tree.startswith(DATA))
+    return any(os.path.exists(it) and (os.path.isdir(it) or _time(it) == _time(link)) for it in sent)
+
+
+def _time(path: str) -> int:
+    return os.stat(path).st_mtime_ns
+
+
+def note_on_temporary(temporary: str, shown_as: str) -> list[str]:
+    """For a directory that the worker does not save."""
     files = (entry for entry in entries_below(temporary) if entry.is_file(follow_symlinks=False))
     names = [os.path.relpath(entry.path, temporary) for entry in files if entry.stat().st_size]
-    return [f"these were left in TMPDIR, and were not saved: {some(sorted(names))}"] if names else []
+    return [f"these were left in {shown_as}, and were not saved: {some(sorted(names))}"] if names else []
 
 
 def entries_below(root: str) -> Iterator[os.DirEntry[str]]:

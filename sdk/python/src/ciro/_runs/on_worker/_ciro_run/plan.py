@@ -19,6 +19,8 @@ HOME = "home"
 LOG = "ciro-output.log"
 # The files that the worker does not save while they are unchanged.
 SENT = ".ciro-sent"
+# The worker lists in it the sent files that a run has removed, and its links to data.
+CHANGES = ".ciro-changes"
 # The id of the job that has laid out the directory.
 OWNER = ".ciro-job"
 # An `End`. Without it, the files were saved while the command ran.

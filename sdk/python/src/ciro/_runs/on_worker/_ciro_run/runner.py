@@ -14,6 +14,8 @@ import sys
 from . import environment, layout, leftovers, process, sessions
 from .plan import END, FAILED, RUNNER_PID, TEMPORARY, End, Plan
 
+_SHARED_MEMORY = "/dev/shm"
+
 
 def main(files: str, outputs: str) -> int:
     plan: Plan = json.load(sys.stdin.buffer)
@@ -29,7 +31,8 @@ def _run(plan: Plan, files: str, outputs: str) -> int:
     returns_temporary = os.path.isdir(os.path.join(scratch, TEMPORARY))
     project = layout.project_directory(outputs, plan["project"])
     variables = environment.prepare(plan, files, outputs, project)
-    layout.lay_out(plan, files, outputs, copies_data=environment.has_own_view(scratch))
+    has_own_view = environment.has_own_view(scratch)
+    layout.lay_out(plan, files, outputs, has_own_view)
     directory = os.path.normpath(os.path.join(project, plan["directory"]))
     for needed in (directory, *plan["temporary"]):
         os.makedirs(needed, exist_ok=True)
@@ -43,8 +46,11 @@ def _run(plan: Plan, files: str, outputs: str) -> int:
     else:
         ended = process.run(plan, directory, variables, outputs)
 
-    notes = leftovers.notes_on(files, outputs, own_names, plan["links"])
-    notes += [] if returns_temporary else leftovers.note_on_temporary(variables["TMPDIR"])
+    notes = leftovers.notes_on(files, outputs, own_names, plan["links"], has_own_view)
+    if not returns_temporary:
+        notes += leftovers.note_on_temporary(variables["TMPDIR"], "TMPDIR")
+    if has_own_view and any(_SHARED_MEMORY in word for word in plan["command"]):
+        notes += leftovers.note_on_temporary(_SHARED_MEMORY, _SHARED_MEMORY)
     end: End = {"exit_code": ended.exit_code, "notes": notes + ended.notes}
     # A full disk changes nothing about the command's end.
     with contextlib.suppress(OSError), open(os.path.join(outputs, END), "w") as file:
