@@ -268,7 +268,8 @@ impl Stage {
         }
         let entries = tree.entries.iter().filter_map(|(name, content)| match content {
             Content::File(path) => Some((name.clone(), Entry::Copy(Arc::clone(&self.versions.get(path)?.copy)))),
-            _ => Some((name.clone(), Entry::Directory)),
+            Content::Text(text) => Some((name.clone(), Entry::Text(text.clone()))),
+            Content::Directory => Some((name.clone(), Entry::Directory)),
         });
         let list = List::of_tree(root, tree, |path| Some(self.versions.get(path)?.modified))?;
         Ok(Packed::new(entries, list.encode()))
