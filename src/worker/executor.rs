@@ -30,6 +30,7 @@ mod process;
 mod procfs;
 mod program;
 mod progress;
+mod removal;
 mod requested_save;
 mod run_result;
 mod sandbox;
@@ -47,7 +48,6 @@ mod workspace;
 pub(crate) use container::tree_bytes;
 pub use container::{ContainerType, Engine, EngineSettings, FIRST_PROBE, Images, session_directory};
 pub use entrance::{Entrance, SshServer};
-pub(crate) use environment::PATH;
 pub use extras::{ClientVariables, Extras};
 pub use failure::{Failure, FailureScope};
 pub use http::{ModelRules, Offer, Served, Server};
@@ -55,6 +55,7 @@ pub use last_save::{End, LastSave, Record};
 pub use output::OutputPolicy;
 pub use own_view::{ClientCache, OwnView};
 pub use program::{Program, Sandboxed};
+pub(crate) use removal::remove as remove_tree;
 pub use requested_save::{RequestedSave, SaveState};
 pub use sandbox::Sandboxes;
 pub(crate) use sandbox::is_of_system;
@@ -63,7 +64,6 @@ pub use saver::{Checkpoint, CopyRoom, Destination, Ended, Occasion, Outcome, Sav
 pub use shared_tree::SharedTree;
 pub use warm::{KeepWarm, KeptProcesses, WarmLimits};
 pub use wasm::WasmLimits;
-pub(crate) use workspace::remove as remove_tree;
 pub use workspace::{Workspace, work_directory};
 
 use std::collections::BTreeMap;
@@ -84,6 +84,9 @@ use crate::attempts::running_attempts::{Cause, Key};
 use crate::files::job_logs::AttemptLog;
 use ciro_blobs::blob_store::Pin;
 use ciro_domain::files::{self, FileRef};
+
+/// The default search path for programs, which `env` can replace.
+pub(crate) const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// One attempt to run.
 #[derive(Clone, Debug)]

@@ -9,9 +9,6 @@ use crate::programs::enter;
 
 pub(super) type Variables = BTreeMap<OsString, OsString>;
 
-/// The default search path for programs, which `env` can replace.
-pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
 /// Variables that the operator, the image and the client may replace.
 pub(super) fn defaults(work: &Attempt) -> impl Iterator<Item = (&'static str, String)> {
     // Numeric libraries start a thread for each core of the machine, whatever the job may use.

@@ -27,7 +27,7 @@ use nix::fcntl::AT_FDCWD;
 use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 use serde::{Deserialize, Serialize};
 
-use super::workspace;
+use super::removal;
 use crate::attempts::running_attempts::{Key, key_in_name};
 
 /// In the workspace, so that it is on the disk of the attempts' directories.
@@ -109,7 +109,7 @@ impl LastSave {
     pub(super) fn rescue_all(workspace: &Path) -> io::Result<()> {
         for rest in directories(workspace).filter(|directory| !directory.join(RECORD).exists()) {
             // It is in nobody's way.
-            let _ = workspace::remove(&rest);
+            let _ = removal::remove(&rest);
         }
         for save in Self::all(workspace).iter().filter(|save| !save.has_files()) {
             match save.take_outputs() {
@@ -181,11 +181,11 @@ impl LastSave {
     pub fn remove_files(&self) -> io::Result<()> {
         // A part of the files must never pass for the save.
         fs::rename(self.outputs(), self.directory.join(REMOVED))?;
-        workspace::remove(&self.directory.join(REMOVED))
+        removal::remove(&self.directory.join(REMOVED))
     }
 
     pub fn remove(&self) {
-        let removed = files::remove(&self.directory.join(RECORD)).and_then(|()| workspace::remove(&self.directory));
+        let removed = files::remove(&self.directory.join(RECORD)).and_then(|()| removal::remove(&self.directory));
         if let Err(error) = removed {
             tracing::warn!(path = %self.directory.display(), %error, "cannot remove a last save");
         }

@@ -330,21 +330,7 @@ pub(super) async fn output_directory(
 ) -> AttemptResult {
     match work.extras.checkpoints_to.as_ref().and_then(|to| to.last.get()) {
         Some(ended) => Box::pin(run_result::of(work, ended, sink, place)).await,
-        None => pack_result(work, sink, place, outputs).await,
-    }
-}
-
-pub(super) async fn pack_result(
-    work: &Attempt,
-    sink: Sink<'_>,
-    place: &AttemptDir,
-    outputs: (PathBuf, PathBuf),
-) -> AttemptResult {
-    // The job can not know this name, so it has made no file with it.
-    let archive = place.scratch(&format!("{:032x}.tar", rand::random::<u128>()));
-    match extras::pack(work, outputs, archive, sink.max).await {
-        Ok(file) => sink.end(sink.take(File::from_std(file)).await).await,
-        Err(failure) => AttemptResult::Failed(failure),
+        None => run_result::pack(work, sink, place, outputs).await,
     }
 }
 

@@ -1,7 +1,9 @@
-//! The result of a run that has succeeded. Its last save has all files, so no lack of room fails the run.
+//! The result of a command that has written a directory.
 //!
-//! A small last save is itself the result: it is neither copied nor sent twice. Of a larger one, the result has what fits.
+//! A run's last save has all files, so no lack of room fails the run. A small last save is itself the result: it is neither
+//! copied nor sent twice. Of a larger one, the result has what fits.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use ciro_base::tasks::Tasks;
@@ -12,7 +14,7 @@ use ciro_blobs::outputs::NOTICE;
 use super::output::Sink;
 use super::saver::Ended;
 use super::workspace::AttemptDir;
-use super::{Attempt, AttemptResult, extras, process};
+use super::{Attempt, AttemptResult, extras};
 
 pub(super) async fn of(work: &Attempt, ended: &Ended, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
     let (max_bytes, _) = extras::result_limit(work, sink.max);
@@ -22,9 +24,23 @@ pub(super) async fn of(work: &Attempt, ended: &Ended, sink: Sink<'_>, place: &At
         return read.ok().flatten().unwrap_or_else(without_files);
     }
     let outputs = (ended.save.outputs(), ended.save.record.seen_as.clone());
-    match process::pack_result(work, sink, place, outputs).await {
+    match pack(work, sink, place, outputs).await {
         AttemptResult::Failed(_) => without_files(),
         packed => packed,
+    }
+}
+
+pub(super) async fn pack(
+    work: &Attempt,
+    sink: Sink<'_>,
+    place: &AttemptDir,
+    outputs: (PathBuf, PathBuf),
+) -> AttemptResult {
+    // The job can not know this name, so it has made no file with it.
+    let archive = place.scratch(&format!("{:032x}.tar", rand::random::<u128>()));
+    match extras::pack(work, outputs, archive, sink.max).await {
+        Ok(file) => sink.end(sink.take(tokio::fs::File::from_std(file)).await).await,
+        Err(failure) => AttemptResult::Failed(failure),
     }
 }
 

@@ -143,7 +143,7 @@ fn overlay_options(data: &[PathBuf], private: &Path, attempt: &Path) -> io::Resu
 /// A program that serves a sandbox from outside. It gets nothing of the job.
 pub(super) fn helper(program: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = Command::new(program);
-    command.env_clear().env("PATH", super::environment::PATH).kill_on_drop(true);
+    command.env_clear().env("PATH", super::PATH).kill_on_drop(true);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }

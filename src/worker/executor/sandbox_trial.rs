@@ -8,7 +8,7 @@ use std::{fs, io};
 use ciro_domain::JobId;
 
 use super::sandbox::{Contents, Sandboxes, helper, private_directory};
-use super::{own_view, workspace};
+use super::{own_view, removal};
 use crate::machine::share::Share;
 use crate::programs::{enter, rlimits, wasm};
 
@@ -41,8 +41,8 @@ impl Sandboxes {
         let directory = parent.join(format!("{}-0", JobId(rand::random())));
         let tried = self.run_in(&directory).await;
         // What is left goes at the worker's next start.
-        let _ = workspace::remove(&directory);
-        let _ = workspace::remove(&private_directory(&directory));
+        let _ = removal::remove(&directory);
+        let _ = removal::remove(&private_directory(&directory));
         tried
     }
 

@@ -1,7 +1,7 @@
 //! Directories of attempts. Next to each is a note of its process group, so that a restarted worker can kill what a
 //! killed one left running.
 
-use std::fs::{self, DirEntry, File};
+use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use ciro_base::files;
 use ciro_base::tasks::Tasks;
-use nix::fcntl::AT_FDCWD;
-use nix::sys::stat::{FchmodatFlags, Mode, fchmodat};
 use tokio::sync::{OnceCell, RwLock};
 
 use super::last_save::{self, LastSave};
 use super::orphans;
+use super::removal::remove;
 use super::sandbox::{self, Sandbox};
 use crate::attempts::running_attempts::{Key, key_in_name};
 use crate::programs::enter::WORK;
@@ -207,30 +206,6 @@ fn clear(directory: &Path) {
         && let Err(error) = fs::rename(directory, directory.with_extension(KEPT))
     {
         tracing::warn!(path = %directory.display(), %error, "cannot rename working directory");
-    }
-}
-
-/// Removes a directory, even if parts of it are read-only, as in Go's module cache.
-pub(crate) fn remove(directory: &Path) -> io::Result<()> {
-    // Most commands leave it empty.
-    match fs::remove_dir(directory).or_else(|_| fs::remove_dir_all(directory)) {
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            unlock(directory);
-            fs::remove_dir_all(directory)
-        }
-        done => done,
-    }
-}
-
-/// Makes all directories below `directory` writable that belong to this user. Follows no links.
-fn unlock(directory: &Path) {
-    let is_directory = |entry: &DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
-    let mut found = vec![directory.to_owned()];
-    while let Some(next) = found.pop() {
-        // Fails for directories of other users; removing them fails later and reports it.
-        let _ = fchmodat(AT_FDCWD, &next, Mode::S_IRWXU, FchmodatFlags::NoFollowSymlink);
-        let entries = fs::read_dir(&next).into_iter().flatten().flatten();
-        found.extend(entries.filter(is_directory).map(|entry| entry.path()));
     }
 }
 
