@@ -150,7 +150,12 @@ async fn clients_reach_only_their_own_jobs() {
     assert!(operations.len() >= 10, "{operations:?}");
     for (method, path, _) in operations {
         let asked = node.ask(&method, &path.replace("{id}", &other)).token(&alice);
-        let answer = if path.ends_with("/compare") { asked.json(&job()) } else { asked }.send().await;
+        let asked = match path.rsplit('/').next() {
+            Some("compare") => asked.json(&job()),
+            Some("fetched") => asked.json(&json!({"sha256": []})),
+            _ => asked,
+        };
+        let answer = asked.send().await;
         assert_eq!((answer.status, answer.code()), (404, "unknown_job"), "{method} {path}: {}", answer.text);
     }
     let replaced = node.ask("POST", "/jobs/replace").token(&alice).json(&json!({"ids": [other]})).send().await;

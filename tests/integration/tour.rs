@@ -11,9 +11,11 @@ use crate::node::Node;
 use crate::results::Worker;
 
 /// Operations that a single node without Kafka, a chain and a database must refuse, with the error codes.
-const REFUSED: [(&str, &str); 28] = [
+const REFUSED: [(&str, &str); 30] = [
     ("DELETE /blockchain/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("DELETE /cluster/members/{node_id}", "last_voter"),
+    ("DELETE /jobs/{id}/files", "unknown_file"),
+    ("POST /jobs/{id}/fetched", "unknown_file"),
     ("DELETE /kafka/dead-letter-queue", "invalid_parameter"),
     ("DELETE /kafka/dead-letter-queue/{id}", "unknown_dead_letter"),
     ("GET /balance", "unknown_client"),
@@ -111,6 +113,7 @@ impl Things {
             "/batches/members" => json!({"members": []}),
             "/jobs/replace" => json!({"ids": []}),
             "/jobs/{id}/compare" => json!({"type": "sha256", "payload": ""}),
+            "/jobs/{id}/fetched" => json!({"sha256": []}),
             "/access/login" => json!({"secret": "0".repeat(64), "key": "0".repeat(64)}),
             "/history/rewind" => json!({}),
             "/kafka/intake/seek" => json!({"topic": "ciro.jobs", "partition": 0, "offset": 0}),
