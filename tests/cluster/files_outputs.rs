@@ -98,10 +98,13 @@ async fn only_an_output_that_has_arrived_whole_becomes_spare_and_not_in_its_firs
     let arrived = [digest(&ids[2]).await, digest(&ids[3]).await];
     // A node that runs distrusts a jump of its clock. The log's clock moves with a write.
     assert_eq!(put(&cluster.client, 0, b"later").await.status, 201);
-    cluster.stop(0).await;
-    cluster.nodes[0].machine.wall_clock(7 * 3_600_000);
-    cluster.restart(0).await;
-    assert_eq!(put(&cluster.client, 0, b"later").await.status, 200);
+    // Seven hours pass in steps, since files do not age over a long stop.
+    for step in 1..=5 {
+        cluster.stop(0).await;
+        cluster.nodes[0].machine.wall_clock(step * 84 * 60_000);
+        cluster.restart(0).await;
+        assert_eq!(put(&cluster.client, 0, b"later").await.status, 200);
+    }
     until_listed(&cluster, "the outputs that arrived are spare", |files| {
         files.iter().all(|file| file["spare"] == arrived.contains(&file["sha256"]))
     })

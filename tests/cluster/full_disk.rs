@@ -134,5 +134,6 @@ async fn a_model_that_a_full_disk_has_cut_short_does_not_replace_the_saved_one()
     drop(gate);
     let job = cluster.until_ended("cut", secs(120)).await.remove(0);
     assert!(job["state"] == "failed" && job["saved"]["sha256"] == before["saved"]["sha256"], "{job}");
-    assert!(job["save_failure"]["detail"].to_string().contains("disk is full"), "{job}");
+    let last = &job["last_saves"][0];
+    assert!(last["whole"] == false && last["earlier"]["sha256"] == before["saved"]["sha256"], "{job}");
 }
