@@ -48,9 +48,7 @@ impl Applier<'_> {
 
     /// Makes room for another run: if there is none, the oldest disconnected run is lost.
     pub(super) fn evict_disconnected_run(&mut self, id: JobId) -> Result<(), Rejection> {
-        let job = self.job(id)?;
-        let full = job.runs.len() >= job.runs_max();
-        let Some(run) = job.runs.iter().find(|run| full && run.is_disconnected()) else { return Ok(()) };
+        let Some(run) = self.job(id)?.run_to_replace() else { return Ok(()) };
         self.end_attempt(id, run.attempt, run.award.worker, End::Replaced).map(drop)
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::Applier;
 use crate::access::{AccessError, ClientId, TOKENS_MAX};
+use crate::basics::feature_level::Rule;
 use crate::command::Rejection;
 use crate::jobs::job::Source;
 use crate::jobs::resources::Resources;
@@ -52,7 +53,9 @@ impl Applier<'_> {
         if !self.state.share_rules().has_limits() {
             return Ok(());
         }
-        let held = self.state.holding(self.state.claimant(job)).ordinary;
+        let holding = self.state.holding(self.state.claimant(job));
+        let counts_breaks = self.state.follows(Rule::BreaksKeepLimit) && job.run_to_replace().is_none();
+        let held = if counts_breaks { holding.ordinary.plus(holding.disconnected) } else { holding.ordinary };
         let Some((_, passed)) = self.passed_limit(job.source, &job.spec, held) else { return Ok(()) };
         Err(Rejection::AboveLimit(format!("the client's jobs use its limit of {passed}")))
     }

@@ -130,6 +130,8 @@ pub(crate) enum Rule {
     FilesAgeWhileRunning,
     /// A job type that runs clients' code gets jobs only on a worker with a [sandbox](crate::jobs::sandbox).
     SandboxedCode,
+    /// A disconnected run keeps its part of its client's [limit](crate::market::shares).
+    BreaksKeepLimit,
 }
 
 impl Rule {
@@ -147,7 +149,7 @@ impl Rule {
             Self::RefusalsWithoutZeros | Self::BindingKeepsPrice => RUNS,
             Self::AnyVariable | Self::SmallCheckpointParts => RUNS,
             Self::HashedCodes | Self::RunsKeepFiles | Self::FilesAgeWhileRunning => LEVEL_9,
-            Self::SandboxedCode => LEVEL_9,
+            Self::SandboxedCode | Self::BreaksKeepLimit => LEVEL_9,
         }
     }
 }

@@ -206,6 +206,11 @@ impl Job {
         self.runs_held().filter(|run| !run.is_disconnected())
     }
 
+    /// The disconnected run whose place the next award takes, since the job has no room for another run.
+    pub(crate) fn run_to_replace(&self) -> Option<&Run> {
+        self.runs_held().find(|run| run.is_disconnected()).filter(|_| self.runs.len() >= self.runs_max())
+    }
+
     /// The held run with this attempt number.
     pub fn run(&self, attempt: u32) -> Option<&Run> {
         self.runs_held().find(|run| run.attempt == attempt)

@@ -6,6 +6,7 @@
 //! Invariants
 //!
 //! * No award lets a client's ordinary jobs hold more than its limit. A lowered limit stops no job.
+//! * A run whose worker is offline may return, so it keeps its part of the limit for itself or for its replacement.
 //! * A preemptible job has checkpoints, is resumable, and has no deadline. It does not count towards the limit.
 //! * Only the rules are stored. Holdings and recent use follow from the jobs in memory.
 
@@ -67,6 +68,8 @@ pub enum ShareCommand {
 pub struct Holding {
     pub ordinary: Resources,
     pub preemptible: Resources,
+    /// Of ordinary runs whose workers are offline. They count only towards the limit.
+    pub disconnected: Resources,
     /// The number of preemptible runs whose last save has failed.
     pub unsaved: u32,
 }

@@ -9,7 +9,8 @@ use ciro_domain::{Job, JobId, State};
 pub fn sentence(state: &State, job: &Job) -> Option<String> {
     let (wait, claim) = (state.limit_wait(job)?, job.spec.claim()?);
     let limit = state.limit_for(job.source);
-    let held = state.holding(state.claimant(job)).ordinary;
+    let holding = state.holding(state.claimant(job));
+    let held = holding.ordinary.plus(holding.disconnected);
     Some(match wait {
         LimitWait::TooLarge => {
             let passed = limit.passed_by(Resources::default(), claim);
@@ -24,6 +25,13 @@ pub fn sentence(state: &State, job: &Job) -> Option<String> {
              them: cancel an earlier job, or submit this one with a higher priority",
             label(state, earlier)
         ),
+        LimitWait::Used { behind: None } if limit.allows(holding.ordinary, claim) && held != holding.ordinary => {
+            format!(
+                "its client's jobs on offline workers keep {} of a limit of {limit}, because they may still be running: \
+             wait for those workers, or cancel those jobs",
+                counted_by(limit, holding.disconnected)
+            )
+        }
         LimitWait::Used { behind: None } => {
             let passed = limit.passed_by(held, claim).or(limit);
             format!(

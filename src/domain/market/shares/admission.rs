@@ -4,12 +4,13 @@
 //! its part of the limit while it waits for a worker or a retry, so later jobs cannot starve it. Behind the first job that does not
 //! fit, no job that needs the same resource is admitted.
 //!
-//! A job that is above the limit by itself, or that no online worker could run, holds up no other.
+//! A job that is above the limit by itself, or that no online worker could run, holds up no other. But a disconnected run
+//! keeps its part of the limit, and only the job's own next run may take that part.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::line::Line;
-use super::{Limit, LimitWait};
+use super::{Holding, Limit, LimitWait};
 use crate::jobs::resources::Resources;
 use crate::market::fair_queueing::{Client, EVEN_AWARDS, Owner};
 use crate::market::queue_key::QueueKey;
@@ -34,10 +35,11 @@ pub(crate) struct Admission {
 
 impl Admission {
     pub fn of(state: &State, client: Client, limit: Limit) -> Self {
-        let held = state.index.holdings.of(client).ordinary;
+        let Holding { ordinary, mut disconnected, .. } = state.index.holdings.of(client);
+        let held = ordinary.plus(disconnected);
         let mut line = line_with_delayed_jobs(state, client);
         let mut admission = Self { limit, held, admitted: BTreeSet::new(), first: None, is_runnable: BTreeMap::new() };
-        let mut taken = held;
+        let mut taken = ordinary;
         let mut used_up = Limit::default();
         for _ in 0..LOOKS_MAX {
             let Some(place) = line.first() else { break };
@@ -47,14 +49,19 @@ impl Admission {
                 continue;
             };
             admission.first.get_or_insert(place.job());
-            used_up = used_up.or(limit.passed_by(taken, claim));
-            if used_up.counts(claim) {
-                line.skip_queue(state);
+            let replaces_run = job.is_some_and(|job| job.run_to_replace().is_some());
+            if replaces_run && limit.allows(taken, claim) {
+                disconnected = disconnected.minus(claim);
             } else {
-                taken = taken.plus(claim);
-                admission.admitted.insert(place.job());
-                line.advance(state);
+                used_up = used_up.or(limit.passed_by(taken.plus(disconnected), claim));
+                if used_up.counts(claim) {
+                    line.skip_queue(state);
+                    continue;
+                }
             }
+            taken = taken.plus(claim);
+            admission.admitted.insert(place.job());
+            line.advance(state);
         }
         admission
     }

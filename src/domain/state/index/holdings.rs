@@ -41,9 +41,11 @@ impl HoldingEntries {
         let claim = job.spec.claim()?;
         let client = Owner::of(job.source, &job.spec, level).client;
         let sum = job.runs_in_force().fold(Resources::default(), |sum, _| sum.plus(claim));
+        let disconnected = job.runs_held().filter(|run| run.is_disconnected());
+        let disconnected = disconnected.fold(Resources::default(), |sum, _| sum.plus(claim));
         let held = match job.spec.is_preemptible() {
             true => Holding { preemptible: sum, unsaved: job.has_failed_to_save().into(), ..Holding::default() },
-            false => Holding { ordinary: sum, ..Holding::default() },
+            false => Holding { ordinary: sum, disconnected, ..Holding::default() },
         };
         let (mut used_ms, mut ended_at, mut started_at, mut is_held) = (0, None, None, false);
         for line in &job.history {
@@ -86,6 +88,7 @@ impl Holdings {
         let sum = Holding {
             ordinary: before.ordinary.minus(was.ordinary).plus(is.ordinary),
             preemptible: before.preemptible.minus(was.preemptible).plus(is.preemptible),
+            disconnected: before.disconnected.minus(was.disconnected).plus(is.disconnected),
             unsaved: before.unsaved - was.unsaved + is.unsaved,
         };
         if sum != Holding::default() {

@@ -81,7 +81,10 @@ impl Record {
         let state = &rounds.state;
         for (client, holding) in state.holdings() {
             let limit = state.share_rules().limit_of(client);
-            assert!(limit.allows(Resources::default(), holding.ordinary), "{holding:?} is above {limit}");
+            assert!(
+                limit.allows(Resources::default(), holding.ordinary.plus(holding.disconnected)),
+                "{holding:?} is above {limit}"
+            );
         }
         let is_paused = |worker| machines.iter().any(|it| it.id() == worker && it.is_paused);
         // A client can cancel the job, or give its part of the limit to one with a higher priority.
