@@ -824,6 +824,9 @@ pub struct Assignment {
     /// the worker must offer each of them, or one above it
     #[prost(string, repeated, tag = "42")]
     pub needed_directories: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// the cluster has limits, so the job sees no GPU that it neither reserves nor requires
+    #[prost(bool, tag = "43")]
+    pub gpus_are_limited: bool,
 }
 /// The header of a pipe that a coordinator opens to the SSH server of an attempt.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -104,6 +104,7 @@ pub(super) struct Item {
     file_max_bytes: u64,
     wait_ms: u32,
     payment: proto::Payment,
+    gpus_are_limited: bool,
     pay_terms: Option<proto::PayTerms>,
     warm: Option<ciro_domain::jobs::keep_warm::Warm>,
 }
@@ -172,7 +173,8 @@ pub(super) fn choose(
             lease_ms,
             file_max_bytes,
             wait_ms: state.wait_ms(award),
-            payment: wire::payment(state, job),
+            payment: wire::payment_of_run(state, job),
+            gpus_are_limited: state.share_rules().has_limits(),
             pay_terms: wire::pay_terms(state, job, key.1),
             warm: job.warm(state.access(), at),
         };
@@ -207,7 +209,8 @@ fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: 
 }
 
 pub(super) fn assignment(item: &Item) -> proto::Assignment {
-    let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment, pay_terms, warm } = item;
+    let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment, gpus_are_limited, pay_terms, warm } =
+        item;
     let input = &job.spec.input;
     let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
 
@@ -244,6 +247,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         resources: wire::resources_to_proto(&job.spec),
         container: wire::container_to_proto(&job.spec),
         needs_gpu: job.spec.requirements.min_gpu_memory_mb > 0,
+        gpus_are_limited: *gpus_are_limited,
         wait_ms: *wait_ms,
         priority: job.spec.priority.into(),
         may_repeat: job.may_wait(),

@@ -62,12 +62,15 @@ fn price_factor(factor: f64) -> Result<JobExtension, FieldError> {
     Ok(JobExtension::MaxPriceFactor(permille(factor)))
 }
 
-/// Checks that a cluster at this feature level can store the job.
+/// Makes the job one that a cluster at this feature level can store. It loses the defaults of later levels.
 ///
 /// # Errors
 ///
 /// The first field that needs a later level.
-pub fn check_level(spec: &JobSpec, level: u32) -> Result<(), FieldError> {
+pub fn check_level(spec: &mut JobSpec, level: u32) -> Result<(), FieldError> {
+    if JobExtension::MayBeMetered.level() > level {
+        spec.remove_extensions(|extension| *extension == JobExtension::MayBeMetered);
+    }
     let Some(later) = spec.extensions.iter().find(|extension| extension.level() > level) else { return Ok(()) };
     let field = later.field();
     let detail = format!("{field} needs feature level {}, and the cluster is at level {level}", later.level());

@@ -361,7 +361,7 @@ impl Submission {
         parents::check_size(&extensions, payload.as_deref())?;
         let max_price = self.max_price.as_deref().map(|text| price("max_price", text)).transpose()?;
         let asked = Asked { max_price, settlement: settled.asked };
-        let spec = JobSpec {
+        let mut spec = JobSpec {
             kind: self.r#type,
             input,
             priority: small(integer("priority", self.priority, 1..=10, 5)?),
@@ -380,6 +380,9 @@ impl Submission {
             settlement: settled.terms,
             extensions,
         };
+        if self.metered.is_none() && spec.can_be_metered_by_default() {
+            spec.set_extension(ciro_domain::jobs::extension::JobExtension::MayBeMetered);
+        }
         trust::ensure_judge_is_valid(&spec)?;
         settlement::affordable(&spec, limits.settlement.as_ref())?;
         Ok(ValidSubmission { spec, payload, secrets: self.secrets.unwrap_or_default(), asked })

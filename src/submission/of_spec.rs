@@ -73,6 +73,7 @@ impl Submission {
             tags: texts(tags),
             client_address: client_address.as_deref().map(str::to_owned),
             settlement: Some(settlement_dto(*settlement)),
+            metered: spec.can_be_metered_by_default().then_some(false),
             ..Self::default()
         };
         for extension in extensions {
@@ -123,6 +124,8 @@ impl Submission {
             E::Check(check) => self.check = Some(check_dto(check, spec.delivers_unchecked())),
             E::DeliversUnchecked => {}
             E::Metered => self.metered = Some(true),
+            E::MayBeMetered => self.metered = None,
+            E::MeteredByAward => {}
             E::MaxPriceFactor(permille) => self.max_price_factor = Some(fraction(*permille)),
             E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),

@@ -71,8 +71,11 @@ fn a_name_needs_its_level_and_is_no_part_of_the_fingerprint() {
     let (plain, named) = (check(&with(r#""name":null"#)).unwrap(), check(&with(r#""name":"a/é.txt""#)).unwrap());
     assert_eq!((named.spec.name(), named.fingerprint()), (Some("a/é.txt"), plain.fingerprint()));
     let level = named.spec.level();
-    assert_eq!((check_level(&plain.spec, level - 1), check_level(&named.spec, level)), (Ok(()), Ok(())));
-    let refused = check_level(&named.spec, level - 1).unwrap_err();
+    assert_eq!(
+        (check_level(&mut plain.spec.clone(), level - 1), check_level(&mut named.spec.clone(), level)),
+        (Ok(()), Ok(()))
+    );
+    let refused = check_level(&mut named.spec.clone(), level - 1).unwrap_err();
     assert_eq!((refused.fault, refused.field, refused.hint), (ErrorKind::NotAvailable, "name", Some(RAISE_LEVEL)));
     for bad in ["", "a\\nb", &"é".repeat(128)] {
         assert_eq!(check(&with(&format!(r#""name":"{bad}""#))).unwrap_err().field.as_deref(), Some("name"), "{bad}");
@@ -245,4 +248,18 @@ fn a_deadline_must_be_in_the_future() {
     let deadline = checked.spec.deadline.unwrap();
     assert!(checked.deadline_ahead(Timestamp(deadline.0 - 1)).is_ok());
     assert_eq!(checked.deadline_ahead(deadline).unwrap_err().field, "deadline");
+}
+
+#[test]
+fn a_job_with_a_gpu_that_omits_metered_may_be_metered_from_level_9_and_keeps_its_fingerprint() {
+    use ciro_domain::jobs::extension::JobExtension::MayBeMetered;
+    let of = |fields: &str| check(&with(fields)).unwrap();
+    let (mut open, refused) = (of(r#""resources":{"gpus":1}"#), of(r#""resources":{"gpus":1},"metered":false"#));
+    assert_eq!(open.fingerprint(), refused.fingerprint());
+    assert!(open.spec.extensions.contains(&MayBeMetered) && !refused.spec.extensions.contains(&MayBeMetered));
+    for other in [r#""resources":{"cpus":1}"#, r#""resources":{"gpus":1},"redundancy":3"#] {
+        assert!(!of(other).spec.extensions.contains(&MayBeMetered), "{other}");
+    }
+    check_level(&mut open.spec, 8).unwrap();
+    assert_eq!(open.spec, refused.spec);
 }

@@ -161,3 +161,23 @@ async fn setup_keeps_gpus_on_while_the_driver_fails_and_lets_downloads_fill_the_
     assert!(!text.contains("use_gpus") && text.contains(&format!("max_bytes = {}", 60_u64 << 30)), "{text}");
     assert!(text.contains(&format!("store_bytes = {}", 60_u64 << 30)), "{text}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn in_a_lab_a_failed_gpu_job_pays_by_default_and_a_job_without_a_gpu_sees_none_once_there_are_limits() {
+    let mut cluster = Cluster::start_with(1, 0, &[crate::harness::cluster::WITH_TOKENS]).await;
+    cluster.log_in().await;
+    add_worker(&mut cluster, &listing(&["GPU-a"]), &format!("[price]\nper_cpu_hour = 3600000\n{LOCKS}"));
+    let seen = async |cluster: &Cluster| {
+        let id = submit(cluster, "0", &[]);
+        cluster.client.ended(0, &id, secs(60)).await;
+        cluster.cli(0, &["job", "result", &id])
+    };
+    assert_eq!(seen(&cluster).await, "unset\n");
+    cluster.administer(&["worker", "admission", "closed"]);
+    cluster.administer(&["share", "set", "--default", "--gpus", "1"]);
+    assert_eq!(seen(&cluster).await, "\n");
+
+    let failed = cluster.client.ended(0, &submit(&cluster, "60", &["--gpus", "1", "--timeout", "1"]), secs(60)).await;
+    assert_eq!((&failed["state"], &failed["attempt"]), (&json!("failed"), &json!(1)), "{failed}");
+    assert_eq!((&failed["metered"], &failed["owed"]), (&json!(true), &json!("1000")), "{failed}");
+}

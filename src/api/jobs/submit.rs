@@ -53,7 +53,8 @@ pub(super) async fn accept_one(api: Api, request: Request) -> Result<(JobId, Res
     }
     prepaid.map_or(Ok(()), |prepaid| prepaid.mark(&mut checked.spec))?;
     let id = key.as_deref().map_or_else(fresh_id, |key| id_of_key(&api, source, "api", key));
-    check_level(&checked.spec, level_for(&api, [&checked]).await?)?;
+    let level = level_for(&api, [&checked]).await?;
+    check_level(&mut checked.spec, level)?;
     let conditions = Conditions::of(&api, &request.caller);
     let clock_skew_ms = conditions.clock_skew_ms;
     if let Err(refused) = conditions.check(&checked) {
@@ -165,7 +166,7 @@ pub async fn batch(api: Api, request: Request) -> Result<Response, Problem> {
     }
     let level = level_for(&api, items.iter().flatten()).await?;
     let stored = |mut checked: ValidSubmission| {
-        check_level(&checked.spec, level)?;
+        check_level(&mut checked.spec, level)?;
         prepaid.map_or(Ok(()), |prepaid| prepaid.mark(&mut checked.spec)).map(|()| checked)
     };
     let items: Vec<Item> = items.into_iter().map(|item| item.and_then(stored)).collect();

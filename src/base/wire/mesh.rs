@@ -33,18 +33,27 @@ pub fn parse_attempt(from: Option<&proto::AttemptRef>) -> Option<(JobId, u32)> {
     Some((super::job_id(&from.job)?, from.attempt))
 }
 
-/// How a job pays, as workers are told.
+/// How a job pays, as the workers are told that may bid for it.
 pub fn payment(state: &State, job: &Job) -> proto::Payment {
+    payment_if(job.spec.is_always_metered(), state, job)
+}
+
+/// How a job pays for its newest run.
+pub fn payment_of_run(state: &State, job: &Job) -> proto::Payment {
+    payment_if(job.spec.is_metered(), state, job)
+}
+
+fn payment_if(is_metered: bool, state: &State, job: &Job) -> proto::Payment {
     let client = if let Source::Client(client) = job.source { state.access().client_name(client) } else { None };
-    let may_be_repeated = job.spec.is_metered() && job.may_repeat_early_failure();
+    let may_be_repeated = is_metered && job.may_repeat_early_failure();
     let limits = job.spec.model().map(|_| job.spec.token_limits());
     proto::Payment {
         token_limits: limits.map(|it| proto::TokenLimits { input: it.input, output: it.output }),
         settled: job.spec.is_settled(),
         from_credit: job.spec.is_paid_from_credit(),
         known_client: job.spec.is_from_known_client() && state.access().is_closed(),
-        metered: job.spec.is_metered(),
-        owners_price: job.spec.keeps_owners_price(),
+        metered: is_metered,
+        owners_price: is_metered && job.spec.keeps_owners_price(),
         checked: job.spec.check().is_some(),
         free_failure_ms: if may_be_repeated { EARLY_MS } else { 0 },
         client: client.unwrap_or_default().to_owned(),

@@ -234,6 +234,7 @@ impl Applier<'_> {
         let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
         let (is_trusted, address) = (known.standing.is_trusted, known.capabilities.payout_address);
         let (token_prices, level) = (known.capabilities.token_prices(&job.spec), self.state.level);
+        let is_billed_by_time = self.state.access.is_closed() && known.capabilities.rent(&job.spec).0 > 0;
         let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
         self.evict_disconnected_run(id)?;
         self.note_shortage(id, None);
@@ -244,6 +245,7 @@ impl Applier<'_> {
             job.runs.reserve_exact(1);
             job.runs.push(Run { attempt, award, voting });
             job.spec.change_checking(|checking| checking.lot = lot);
+            job.spec.meter_by_default(is_billed_by_time);
             job.record_payee(worker, address);
             if token_prices.is_some() {
                 job.change_tokens(attempt, |it| it.prices = token_prices);

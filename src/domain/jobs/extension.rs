@@ -178,6 +178,10 @@ pub enum JobExtension {
     LastSaves(Box<[LastSave]>),
     FilesReleased(Release),
     Sandbox(Box<super::sandbox::Needs>),
+    /// The job reserves a GPU, and its client has not said whether it is metered: see [`crate::money::metering`].
+    MayBeMetered,
+    /// The newest award of such a job has made it metered.
+    MeteredByAward,
 }
 
 /// Who adds an extension to a job.
@@ -259,6 +263,8 @@ impl JobExtension {
             Self::ConfirmsFetch => ("confirms_fetch", LEVEL_9, Client),
             Self::LastSaves(_) | Self::FilesReleased(_) => ("run", LEVEL_9, Apply),
             Self::Sandbox(_) => ("sandbox", LEVEL_9, Client),
+            Self::MayBeMetered => ("metered", LEVEL_9, Node),
+            Self::MeteredByAward => ("metered", LEVEL_9, Apply),
         }
     }
 
@@ -311,7 +317,7 @@ impl JobExtension {
             Self::Run(labels) => labels.project.len() + labels.command.len(),
             Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) | Self::Preemptible => 0,
             Self::LastSaves(all) => all.iter().map(LastSave::client_bytes).sum(),
-            Self::ConfirmsFetch | Self::FilesReleased(_) => 0,
+            Self::ConfirmsFetch | Self::FilesReleased(_) | Self::MayBeMetered | Self::MeteredByAward => 0,
             Self::Sandbox(needs) => needs.directories.iter().map(text).sum(),
         }
     }
@@ -334,7 +340,7 @@ pub enum WorkerExtension {
     WaitingSlots(u32),
     /// The owner's label. Anybody can choose any name, so it proves nothing.
     Name(String),
-    /// Only shown to other owners: the bids decide.
+    /// The bids decide what a job costs. These are shown, and tell whether the worker bills by time.
     HourlyPrices(HourlyPrices),
     Models(Models),
     ModelDetails(ModelDetails),

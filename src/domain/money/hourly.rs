@@ -27,7 +27,8 @@ pub struct HourlyPart {
 impl JobSpec {
     /// The part of a bid that the job pays only for the time used, if it completes. `hourly` is what the bid says.
     pub fn part_by_time(&self, bid: Price, hourly: Price) -> Price {
-        if (self.saves() && !self.keeps_owners_price()) || (self.is_metered() && hourly.0 == 0) { bid } else { hourly }
+        let saves_at_old_terms = self.saves() && !self.keeps_owners_price();
+        if saves_at_old_terms || (self.is_always_metered() && hourly.0 == 0) { bid } else { hourly }
     }
 }
 

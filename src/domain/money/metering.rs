@@ -4,8 +4,12 @@
 //! that fails because of its worker, or that is [repeated](crate::jobs::attempt_end) after an early failure is free, except for
 //! the time that it has [saved](crate::jobs::checkpoints).
 //!
+//! A job that reserves a GPU is metered by default in a closed cluster, since its failures would otherwise take hours of a
+//! GPU for nothing. Each award decides that, because a worker with only a fixed price has no price for time.
+//!
 //! Invariants
 //!
+//! * The default changes neither a job's fingerprint nor the workers that may bid for it.
 //! * The amount owed never exceeds the bid.
 //! * The time used is recorded once, when the job ends. A job that has it never runs again.
 //! * A metered job has no redundancy, so it has at most one run.
@@ -101,14 +105,37 @@ impl Capabilities {
 }
 
 impl JobSpec {
+    /// Whether the job's newest run is metered, as its client has asked or by default.
     pub fn is_metered(&self) -> bool {
+        self.is_always_metered() || self.extensions.contains(&JobExtension::MeteredByAward)
+    }
+
+    /// Whether the client has asked for metering, so that only workers with hourly prices may bid.
+    pub fn is_always_metered(&self) -> bool {
         self.extensions.contains(&JobExtension::Metered)
+    }
+
+    /// A request to a model has its own rules of payment.
+    pub fn can_be_metered_by_default(&self) -> bool {
+        let has_gpu = self.claim().is_some_and(|claim| claim.gpus > 0);
+        has_gpu && self.redundancy == 1 && self.model().is_none() && !self.is_always_metered()
+    }
+
+    /// Applies the default to the run that is being awarded.
+    pub(crate) fn meter_by_default(&mut self, is_billed_by_time: bool) {
+        if !self.extensions.contains(&JobExtension::MayBeMetered) {
+            return;
+        }
+        match is_billed_by_time {
+            true => self.set_extension(JobExtension::MeteredByAward),
+            false => self.remove_extensions(|extension| *extension == JobExtension::MeteredByAward),
+        }
     }
 
     /// Whether the job is metered, and was submitted from feature level 6 on. Then its result pays the fixed part of a bid
     /// although it saves, it pays by tokens where a worker has [`TOKENS_FIRST`], and it pays for more late failures.
     pub fn keeps_owners_price(&self) -> bool {
-        self.extensions.contains(&JobExtension::OwnersPrice)
+        self.extensions.contains(&JobExtension::OwnersPrice) || self.extensions.contains(&JobExtension::MeteredByAward)
     }
 }
 

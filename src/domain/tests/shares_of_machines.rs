@@ -16,9 +16,9 @@ use crate::jobs::messages::Submit;
 use crate::jobs::resources::{self, Resources};
 use crate::market::fair_queueing::EVEN_AWARDS;
 use crate::market::shares::{Limit, LimitWait, PREEMPT_FEATURE, ShareCommand, UNLIMITED};
-use crate::money::metering;
+use crate::money::metering::{self, HourlyPrices};
 use crate::testing::fixtures;
-use crate::workers::worker::Capabilities;
+use crate::workers::worker::{Capabilities, Liveness};
 use crate::{Command, JobSpec, LogEntry, Price, State, Timestamp};
 
 const HOUR: u64 = 3_600_000;
@@ -53,6 +53,15 @@ fn limit(client: Option<&str>, gpus: Option<u32>, cpus: Option<u32>) -> Command 
 
 impl Lab {
     fn new() -> Self {
+        let mut lab = Self { state: State::default(), now: 100 * 24 * HOUR };
+        (2..=NEWEST).for_each(|to| lab.must(Command::RaiseLevel { to }));
+        lab.add_worker(1, None);
+        lab.must(Command::Access(fixtures::create_token(TokenId([1; 8]), Right::Submit)));
+        lab.must(Command::Access(AccessCommand::Require { trial_ms: None }));
+        lab
+    }
+
+    fn add_worker(&mut self, number: u8, prices: Option<HourlyPrices>) {
         let features = [resources::FEATURE, metering::FEATURE, checkpoints::FEATURE, PREEMPT_FEATURE];
         let features = features.into_iter().map(str::to_owned).chain([checkpoints::feature_of("sha256")]).collect();
         let capabilities = Box::new(Capabilities {
@@ -62,16 +71,14 @@ impl Lab {
             gpu_memory_mb: 24_000,
             job_types: vec!["sha256".to_owned()],
             max_parallel_jobs: 64,
-            extensions: [WorkerExtension::Features(features)].into(),
+            extensions: [WorkerExtension::Features(features)]
+                .into_iter()
+                .chain(prices.map(WorkerExtension::HourlyPrices))
+                .collect(),
             ..Capabilities::default()
         });
-        let mut lab = Self { state: State::default(), now: 100 * 24 * HOUR };
-        (2..=NEWEST).for_each(|to| lab.must(Command::RaiseLevel { to }));
         let (location, version) = Default::default();
-        lab.must(Command::RegisterWorker { worker: worker(1), capabilities, location, version });
-        lab.must(Command::Access(fixtures::create_token(TokenId([1; 8]), Right::Submit)));
-        lab.must(Command::Access(AccessCommand::Require { trial_ms: None }));
-        lab
+        self.must(Command::RegisterWorker { worker: worker(number), capabilities, location, version });
     }
 
     fn with_limit(gpus: u32) -> Self {
@@ -99,8 +106,25 @@ impl Lab {
     }
 
     fn start(&mut self, job: u64) -> Reply {
-        let (job, price) = (id(job), Price(1));
-        self.apply(Command::Assign { job, attempt: 1, worker: worker(1), price, lease_ms: 9_000, evidence: None })
+        self.start_on(1, job, 1)
+    }
+
+    fn start_on(&mut self, number: u8, job: u64, attempt: u32) -> Reply {
+        let (job, worker, price) = (id(job), worker(number), Price(3_600));
+        self.apply(Command::Assign { job, attempt, worker, price, lease_ms: 2 * HOUR, evidence: None })
+    }
+
+    /// The attempt runs for 40 seconds, and its program fails. Returns what the job then owes, if it has ended.
+    fn fail_on(&mut self, number: u8, job: u64, attempt: u32) -> Option<Price> {
+        self.start_on(number, job, attempt).unwrap();
+        let (job, worker) = (id(job), worker(number));
+        self.must(Command::Started { job, attempt, worker });
+        self.now += 40_000;
+        let Command::Fail(fail) = super::fixture::fail(job, attempt, worker, true) else { unreachable!() };
+        self.must(Command::FailAfter { fail, duration_ms: 40_000 });
+        self.now += HOUR;
+        check(&self.state);
+        self.state.job(job).unwrap().total_owed()
     }
 
     fn run(&mut self, job: u64, hours: u64) {
@@ -280,6 +304,38 @@ fn scans_that_end_early_reach_the_jobs_of_every_client_in_turn() {
         cursor = scan.cursor();
     }
     assert_eq!(seen.len(), 1_200);
+}
+
+#[test]
+fn a_run_on_an_offline_worker_keeps_its_part_of_the_limit_for_itself_or_its_replacement() {
+    let mut lab = Lab::with_limit(1);
+    lab.add_worker(2, None);
+    lab.submit("alice", 1, &gpus(1));
+    lab.start(0).unwrap();
+    lab.must(Command::Started { job: id(0), attempt: 1, worker: worker(1) });
+    lab.submit("alice", 1, &JobSpec { priority: 10, ..gpus(1) });
+    lab.must(Command::SetLiveness { worker: worker(1), liveness: Liveness::Offline });
+    lab.now += HOUR;
+    assert_eq!(lab.start_on(2, 1, 1).unwrap_err().code(), "above_limit");
+    assert_eq!((lab.order(), lab.wait_of(1)), (vec![0], Some(LimitWait::Used { behind: None })));
+    lab.start_on(2, 0, 2).unwrap();
+    check(&lab.state);
+}
+
+#[test]
+fn in_a_closed_cluster_a_failed_gpu_job_pays_for_its_time_on_a_worker_with_hourly_prices() {
+    let mut by_default = JobSpec { timeout_secs: 3_600, ..gpus(1) };
+    by_default.set_extension(JobExtension::MayBeMetered);
+    let mut lab = Lab::new();
+    lab.add_worker(2, Some(HourlyPrices { per_gpu: Price(3_600), ..HourlyPrices::default() }));
+    lab.submit("alice", 2, &by_default);
+    lab.submit("alice", 1, &gpus(1));
+    assert_eq!(lab.fail_on(2, 0, 1), None, "in an open cluster, a stranger could fail on purpose");
+    lab.must(Command::Access(AccessCommand::CloseAdmission));
+    assert_eq!(lab.fail_on(1, 1, 1), None, "a fixed price is no price for time");
+    assert_eq!(lab.fail_on(2, 1, 2), Some(Price(40)));
+    assert_eq!(lab.fail_on(2, 2, 1), None, "its client has said that it is not metered");
+    reread(&lab.state);
 }
 
 proptest! {

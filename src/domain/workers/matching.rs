@@ -191,7 +191,7 @@ fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(Requirement, &'s
         Some((Requirement::PayoutAddress, "an account on chain to be paid to", "none"))
     } else if !spec.is_settled() && has.has_feature(ONLY_SETTLED) && !is_accepted_credit() {
         Some((Requirement::Settlement, "a worker that takes unsettled jobs", "price.only_settled"))
-    } else if spec.is_metered() && !has.has_feature(metering::FEATURE) {
+    } else if spec.is_always_metered() && !has.has_feature(metering::FEATURE) {
         Some((Requirement::Metered, "prices by the hour", "none"))
     } else if spec.check().is_some() && !worker.standing.is_trusted && has.has_feature(NO_CHECKED_JOBS) {
         Some((Requirement::Check, "a worker that takes checked jobs", "limits.refuse_checked"))
@@ -229,7 +229,7 @@ pub fn class(spec: &JobSpec) -> Class {
     }
     // A job without these adds nothing, so it keeps the class that earlier feature levels gave it.
     bytes.extend(spec.has_files().then_some(b'f'));
-    bytes.extend(spec.is_metered().then_some(b'm'));
+    bytes.extend(spec.is_always_metered().then_some(b'm'));
     bytes.extend(spec.is_from_known_client().then_some(b'n'));
     bytes.extend(spec.needs_trees().then_some(b't'));
     bytes.extend(spec.saves().then_some(b'c'));

@@ -108,8 +108,9 @@ impl ParsedRecord {
             self.encoded = encoded(&item);
             (self.item, self.dead_letter_code) = (Some(item), dead_letter_code);
         }
-        if let Some(IntakeItem::Job(submit)) = &self.item
-            && let Err(Rejected { code, message, .. }) = check_level(&submit.spec, rules.level).map_err(Rejected::from)
+        if let Some(IntakeItem::Job(submit)) = &mut self.item
+            && let Err(Rejected { code, message, .. }) =
+                check_level(&mut submit.spec, rules.level).map_err(Rejected::from)
         {
             self.become_dead_letter(code, &message, rules.now);
         }

@@ -96,8 +96,8 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let (payment, disk) = (assignment.payment.clone().unwrap_or_default(), assignment.disk.clone());
     let turn = Turn { client: payment.client.clone(), priority: assignment.priority };
     let pays_as_declared = wire::pays_as_declared(&assignment, &agent.settings.capabilities);
-    let permits_ssh = assignment.permits_ssh;
-    let wish = Wish::of(&assignment);
+    let (permits_ssh, wish) = (assignment.permits_ssh, Wish::of(&assignment));
+    agent.pool.gpus_are_limited = assignment.gpus_are_limited;
     let mut work = parse(assignment).ok_or("malformed")?;
     work.extras.entrance = (permits_ssh && agent.settings.capabilities.allows_ssh(&work.kind)).then(Default::default);
     work.extras.share = agent.parts.monitor.share.clone();

@@ -40,6 +40,8 @@ pub struct Grant {
 #[derive(Clone, Debug, Default)]
 pub struct ResourcePool {
     pub sells_gpus: bool,
+    /// The cluster has limits, which count only the GPUs that jobs ask for.
+    pub gpus_are_limited: bool,
     total: Resources,
     cards: Vec<Card>,
     /// The cards for an attempt without a reservation, while none is reserved.
@@ -107,7 +109,7 @@ impl ResourcePool {
             // Another order would need another kept process.
             cards.sort_by_key(|id| self.cards.iter().position(|card| card.id == *id));
         }
-        if self.sells_gpus {
+        if self.sells_gpus || self.gpus_are_limited {
             cards.truncate(needs_gpu.into());
             return Some(cards);
         }
@@ -184,6 +186,14 @@ mod tests {
             given.extend([reserve(pool, 4, None), reserve(pool, 5, one)]);
             assert_eq!(given, expected.map(|cards| Some(cards.to_owned())));
         }
+    }
+
+    #[test]
+    fn in_a_cluster_with_limits_an_attempt_sees_only_the_gpus_that_its_limit_counts() {
+        let pool = &mut ResourcePool { gpus_are_limited: true, ..ResourcePool::new(&Capabilities::default(), &gpus()) };
+        let plain = pool.reserve((JobId([1; 16]), 1), Wanted { resources: None, needs_gpu: false }).unwrap();
+        assert_eq!(plain.cards, Some(vec![]));
+        assert_eq!(reserve(pool, 2, None).unwrap(), "a");
     }
 
     #[test]

@@ -79,6 +79,9 @@ impl Person {
             spec.set_extension(JobExtension::SaveEverySecs(600));
             spec.set_extension(JobExtension::Preemptible);
         }
+        if self.habit.is_careless && !self.habit.is_preemptible && gpus > 0 {
+            spec.extensions = [JobExtension::Resources(resources), JobExtension::MayBeMetered].into();
+        }
         spec.max_price = Some(Price(1 << 40));
         spec.make_prepaid(client, None);
         let (payload, source) = (Some(fixtures::INPUT.to_vec()), Source::Client(client));
