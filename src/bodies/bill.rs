@@ -103,7 +103,7 @@ pub fn hourly_part(job: &Job) -> Option<Price> {
 
 /// The job's timeout, if the job has paid for all of it by the hour, and has used at most a tenth.
 pub fn paid_for_ms(state: &State, job: &Job) -> Option<u64> {
-    let bill = job.bill().filter(|bill| bill.basis == Basis::WholeBid)?;
+    let bill = job.bill().filter(|bill| bill.basis == Basis::WholeBid && !state.is_free(job))?;
     let timeout_ms = job.spec.timeout_ms();
     let is_short = job.outcome.as_ref()?.duration_ms.saturating_mul(WARNING_FACTOR) <= timeout_ms;
     (is_short && bill.lines.iter().any(|line| is_mostly_rent(state, job, line))).then_some(timeout_ms)
@@ -111,7 +111,7 @@ pub fn paid_for_ms(state: &State, job: &Job) -> Option<u64> {
 
 /// The part of a small bill that comes from rounding up, in the smallest unit with three decimals.
 pub fn rounding(state: &State, job: &Job) -> Option<f64> {
-    let bill = job.bill()?;
+    let bill = job.bill().filter(|_| !state.is_free(job))?;
     let small = bill.lines.iter().filter(|line| line.amount.0 > 0 && line.amount < ROUNDED_BELOW);
     let sum: f64 = small.map(|line| (line.amount.0 as f64 - unrounded(state, job, line)).max(0.0)).sum();
     Some((sum * 1_000.0).floor() / 1_000.0).filter(|sum| *sum > 0.0)

@@ -99,6 +99,10 @@ pub struct JobBody {
     pub hourly_part: Option<String>,
     /// The amount that is due to the job's workers. Null until the job has ended.
     pub owed: Option<String>,
+    /// Only if the cluster has a unit, and no balance pays for the job. It owes nothing, whatever its `price` is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub free: Option<bool>,
     /// With redundancy or checkpoints: the part of `owed` for each worker.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -302,6 +306,7 @@ pub trait Viewer {
 impl JobBody {
     pub fn of(state: &State, job: &Job) -> Self {
         let run = Run::of(job);
+        let is_free = state.is_free(job);
         Self {
             id: job.id.to_string(),
             state: job.state.into(),
@@ -315,15 +320,16 @@ impl JobBody {
             replaced: state.batches().has_left(job, None).then_some(true),
             raised_calls: Some(job.raised_calls()).filter(|calls| *calls > 0),
             price: job.price().map(|price| price.to_string()),
-            owed: job.total_owed().map(|owed| owed.to_string()),
+            owed: state.cost(job).map(|owed| owed.to_string()),
+            free: is_free.then_some(true),
             hourly_part: bill::hourly_part(job).map(|part| part.to_string()),
-            shares: ShareBody::all(job),
-            earlier_attempts_owed: bill::owed_earlier(job).map(|owed| owed.to_string()),
+            shares: ShareBody::all(job).filter(|_| !is_free),
+            earlier_attempts_owed: bill::owed_earlier(job).filter(|_| !is_free).map(|owed| owed.to_string()),
             paid_for_ms: bill::paid_for_ms(state, job),
             rounding: bill::rounding(state, job),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
             lease_until: job.runs_in_force().map(|run| run.award.lease_until).min().map(json_format::time),
-            runs: RunBody::all(job),
+            runs: RunBody::all(job, is_free),
             submitted_at: json_format::time(job.submitted_at),
             queued_at: json_format::time(job.queued_at),
             assigned_at: run.assigned_at,

@@ -51,11 +51,11 @@ pub struct RunBody {
 
 impl RunBody {
     /// `None` for a job without redundancy, whose only run is described by the job itself.
-    pub fn all(job: &Job) -> Option<Vec<Self>> {
-        (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| Self::of(job, run)).collect())
+    pub fn all(job: &Job, is_free: bool) -> Option<Vec<Self>> {
+        (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| Self::of(job, run, is_free)).collect())
     }
 
-    fn of(job: &Job, run: &Run) -> Self {
+    fn of(job: &Job, run: &Run, is_free: bool) -> Self {
         let (award, voting) = (&run.award, run.voting.as_deref());
         let told = run.vote().filter(|_| job.state.is_final());
         let (output, error) = match told {
@@ -73,7 +73,7 @@ impl RunBody {
             country: voting.map_or_else(String::new, |voting| voting.country.clone()),
             price: award.price.to_string(),
             hourly_part: job.hourly_part(run).map(|part| part.amount.to_string()),
-            owed: job.owed(run).map(|price| price.to_string()),
+            owed: job.owed(run).map(|price| if is_free { "0".to_owned() } else { price.to_string() }),
             assigned_at: json_format::time(award.assigned_at),
             started_at: award.started_at.map(json_format::time),
             lease_until: held.then(|| json_format::time(award.lease_until)),

@@ -45,8 +45,8 @@ impl Totals {
         let candidates = (!checks.is_empty()).then(|| state.jobs_after(None)).into_iter().flatten();
         let their_checks = candidates.filter(|job| job.spec.check_of().is_some_and(|of| has(of.job) && !has(job.id)));
         Self {
-            owed: jobs.iter().filter_map(|job| job.total_owed()).sum::<Price>().to_string(),
-            owed_for_checks: their_checks.filter_map(|job| job.total_owed()).sum::<Price>().to_string(),
+            owed: jobs.iter().filter_map(|job| state.cost(job)).sum::<Price>().to_string(),
+            owed_for_checks: their_checks.filter_map(|job| state.cost(job)).sum::<Price>().to_string(),
             checks,
             first_submitted_at: jobs.iter().map(|job| job.submitted_at).min().map(json_format::time),
             last_finished_at: jobs.iter().filter_map(|job| job.finished_at).max().map(json_format::time),

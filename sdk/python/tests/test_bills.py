@@ -146,12 +146,22 @@ class TestALabThatCountsInCents:
     @pytest.fixture(scope="class")
     @classmethod
     def devnet(cls, tmp_path_factory):
-        prices = {"CIRO_WORKER__PRICE__PER_CPU_HOUR": "10", "CIRO_WORKER__PRICE__CHARGE_TIME_USED": "true"}
+        prices = {"CIRO_WORKER__PRICE__PER_CPU_HOUR": "10"}
         with running(tmp_path_factory.mktemp("devnet"), 1, **prices) as devnet:
             devnet.administer("balance", "unit", "EUR", "--decimals", "2")
             (worker,) = json.loads(devnet.administer("--json", "worker", "list"))["workers"]
             devnet.administer("worker", "distrust", worker["id"])
             yield devnet
+
+    @pytest.fixture(autouse=True)
+    def paying(self, devnet, monkeypatch):
+        budget = ["--credit", "100EUR", "--max-price", "5EUR"]
+        monkeypatch.setenv("CIRO_TOKEN", devnet.administer("token", "create", "--name", "ann", "--can", "submit", *budget))
+
+    @pytest.fixture
+    def ciro(self, devnet, paying):
+        with Client(devnet.urls()) as client:
+            yield client
 
     def test_short_jobs_are_told_of_their_rounding_once_and_not_of_a_trivial_risk(self, ciro, cli, caplog):
         jobs = ciro.map("sh", [SHORT] * 3, tags=["cents"])
@@ -173,7 +183,7 @@ class TestALabThatCountsInCents:
 
     def test_every_wait_for_money_is_explained_once_in_euros(self, devnet, caplog, monkeypatch):
         monkeypatch.setattr("ciro._wait_reasons._EXPLAIN_SECS", 0.1)
-        token = devnet.administer("token", "create", "--name", "cy", "--can", "submit")
+        token = devnet.administer("token", "create", "--name", "cy", "--can", "submit", "--prepaid")
         devnet.administer("balance", "bind", "cy", "--max-price", "1EUR")
         told = "needs 0.10 EUR of the balance, which has 0.02 EUR available"
         with Client(devnet.urls(), token=token) as ciro, ThreadPoolExecutor() as pool:

@@ -236,7 +236,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         bids_left_out: bids::evidence(job).map_or(0, |evidence| evidence.left_out),
         bids_left_out_because: bids::evidence(job).and_then(|it| it.left_out_for).map(|why| why.describe(None)),
         awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| AwardBody::of(job, run)).collect()),
-        runs: RunBody::all(job),
+        runs: RunBody::all(job, context.client.read(|state| state.is_free(job))),
         check: glance.check.clone(),
         checkpoint_warnings: ciro_bodies::checkpoints::warnings(job),
         error: job.error.as_deref().map(ErrorBody::of),

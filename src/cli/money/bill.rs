@@ -24,6 +24,8 @@ pub(crate) struct Bill {
     checks: usize,
     owed_for_checks: Price,
     unfinished_jobs: usize,
+    /// Of all jobs, those that no balance pays for.
+    free_jobs: usize,
     /// The bids of the unfinished jobs that have a worker.
     awarded: Price,
     /// Of the requests to models among these jobs and checks.
@@ -50,7 +52,8 @@ impl Bill {
             checks: checks.clone().count(),
             owed_for_checks: checks.filter_map(|job| owed(job)).sum(),
             unfinished_jobs: unfinished.len(),
-            awarded: unfinished.iter().filter_map(|job| amount(&job.price)).sum(),
+            free_jobs: all.iter().filter(|job| is_free(job)).count(),
+            awarded: unfinished.iter().filter_map(|job| shown_price(job)).sum(),
         }
     }
 
@@ -69,8 +72,15 @@ impl Bill {
             text +=
                 &format!("; {}, with bids of {awarded} so far", counted(self.unfinished_jobs as u64, "unfinished job"));
         }
+        if self.free_jobs > 0 {
+            text += &format!("; free, because no balance pays: {}", counted(self.free_jobs as u64, "job"));
+        }
         text
     }
+}
+
+pub(crate) fn is_free(job: &JobBody) -> bool {
+    job.free == Some(true)
 }
 
 /// Each of the jobs and checks once.
@@ -102,7 +112,8 @@ pub(crate) fn billed(job: &JobBody) -> Option<Price> {
 
 /// The bid of a job, or what it owes once it has ended.
 pub(crate) fn shown_price(job: &JobBody) -> Option<Price> {
-    owed(job).filter(|owed| owed.0 > 0 || job.price.is_some()).or(amount(&job.price))
+    let bid = amount(&job.price).map(|bid| if is_free(job) { Price(0) } else { bid });
+    owed(job).filter(|owed| owed.0 > 0 || bid.is_some()).or(bid)
 }
 
 pub(crate) fn amount(text: &Option<String>) -> Option<Price> {
@@ -119,6 +130,7 @@ mod tests {
     fn a_table_has_the_bid_until_the_job_has_ended_and_then_what_it_owes() {
         let jobs = [
             (json!({"state": "running", "price": "3600", "owed": null}), json!("3600")),
+            (json!({"state": "running", "price": "3600", "owed": null, "free": true}), json!("0")),
             (json!({"state": "completed", "price": "3600", "owed": "2"}), json!("2")),
             (json!({"state": "cancelled", "price": "3600", "owed": "0"}), json!("0")),
             (json!({"state": "failed", "price": null, "owed": "9"}), json!("9")),

@@ -130,7 +130,8 @@ pub(crate) async fn show_one(
 fn summary(job: &JobBody) -> Value {
     let owed = job.owed.as_ref().filter(|_| job.owed != job.price && bill::billed(job).is_some());
     let mut shown = json!({
-        "id": job.id, "type": job.r#type, "state": job.state, "worker_id": job.worker_id, "price": job.price,
+        "id": job.id, "type": job.r#type, "state": job.state, "worker_id": job.worker_id,
+        "price": job.price.as_ref().filter(|_| !bill::is_free(job)), "free": job.free,
         "attempt": job.attempt, "error": job.error, "owed": owed,
     });
     shown.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, field| !field.is_null()));

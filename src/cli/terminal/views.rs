@@ -18,6 +18,8 @@ use crate::connection::typed::{Job, Typed};
 use crate::error::{Failure, printable};
 use crate::money::{amounts, bill};
 
+const FREE: &str = "nothing, because no balance pays for this job";
+
 /// `None` for an empty text.
 fn text(text: &str) -> Option<String> {
     Some(printable(text)).filter(|text| !["", "-"].contains(&text.as_str()))
@@ -146,7 +148,7 @@ pub fn job(job: &JobBody, why: Option<String>) -> Result<(), Failure> {
         ("Check", job.check.as_ref().and_then(|check| text(&check.state))),
         ("Highest price", job.max_price.as_deref().and_then(amount)),
         ("Time paid for", job.used_ms.or(job.paid_for_ms).map(milliseconds)),
-        ("Owed", job.owed.as_deref().and_then(amount)),
+        ("Owed", bill::is_free(job).then(|| FREE.to_owned()).or(job.owed.as_deref().and_then(amount))),
         ("Settlement", maybe(&job.settlement.state)),
         ("Callback", job.callback.as_ref().and_then(|callback| text(&callback.state))),
     ])?;

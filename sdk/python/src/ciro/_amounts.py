@@ -56,7 +56,10 @@ def _round_up(units: int, dropped_digits: int) -> int:
 
 
 async def currency_of(transport: Transport, patience: float | None = None) -> Currency:
-    status = await transport.call("GET", "/status", patience=patience)
+    return currency_in(await transport.call("GET", "/status", patience=patience))
+
+
+def currency_in(status: dict[str, Any]) -> Currency:
     currency = status.get("currency") or status.get("unit")
     return Currency(currency["symbol"], currency["decimals"]) if currency else NO_CURRENCY
 

@@ -74,6 +74,16 @@ impl State {
             || open.any(|ticket| *ticket.name == *client && ticket.grant == Grant::Token)
     }
 
+    /// Whether nobody pays for the job, although the cluster keeps books in a unit. Its bill is in no statement.
+    pub fn is_free(&self, job: &Job) -> bool {
+        self.books().unit().is_some() && job.spec.prepaid_by().is_none() && !job.spec.is_settled()
+    }
+
+    /// What the job costs its client. `None` until it has ended.
+    pub fn cost(&self, job: &Job) -> Option<Price> {
+        job.total_owed().map(|owed| if self.is_free(job) { Price(0) } else { owed })
+    }
+
     /// Set if the job's balance does not cover what the last award of a like job needed.
     pub fn shortage(&self, job: &Job) -> Option<(Shortage, Balance)> {
         self.ledger.shortages.first()?;

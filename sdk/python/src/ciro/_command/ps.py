@@ -160,6 +160,8 @@ def _state(run: Run) -> str:
 
 def _cost(run: Run, currency: Currency) -> str:
     """Until the end, it is an estimate: the earlier attempts, and the elapsed part of the bid."""
+    if run.job.get("free"):
+        return "free"
     if run.has_ended:
         return currency.text(int(run.job["owed"] or 0))
     share = min((run.seconds() or 0) / run.job["timeout_secs"], 1)

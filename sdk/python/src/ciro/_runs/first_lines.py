@@ -85,6 +85,8 @@ def tell_terms(place: Placement, timeout: Timeout, funds: Funds) -> None:
 
 
 def _price_text(place: Placement, seconds: int, funds: Funds) -> str:
+    if funds.is_free:
+        return "it is free, because you have no balance"
     offers = [it for it in place.offers if funds.max_price is None or place.bid(it, seconds) <= funds.max_price]
     bids = [place.bid(it, seconds) * (1 + (it["busy_percent"] or 0) / 100) for it in offers or place.offers]
     if not max(bids):

@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from .._amounts import Currency, currency_of, resolve_amount
+from .._amounts import Currency, currency_in, resolve_amount
 from .._errors import CiroError
 from .._transport import Transport
 
@@ -17,6 +17,8 @@ class Funds(NamedTuple):
     # None unless a balance pays.
     available: int | None = None
     reserved: int = 0
+    # The cluster keeps books, and no balance pays for this client.
+    is_free: bool = False
 
     def text(self, amount: int) -> str:
         return self.currency.text(amount)
@@ -39,8 +41,10 @@ async def funds_of(transport: Transport, is_prepaid: bool, max_price: str | None
         limit = None if max_price is None else int(await resolve_amount(max_price, transport))
     except ValueError as error:
         raise CiroError("usage", f"--max-price: {error}") from None
-    funds = Funds(await currency_of(transport), limit)
-    if limit and funds.currency.decimals and str(max_price).strip().isdigit():
+    status = await transport.call("GET", "/status")
+    has_unit = bool(status.get("unit")) and not status.get("currency")
+    funds = Funds(currency_in(status), limit, is_free=has_unit and not is_prepaid)
+    if limit and (has_unit or funds.currency.decimals) and str(max_price).strip().isdigit():
         raise CiroError("usage", "--max-price needs its currency", f"Write: --max-price {limit}{funds.currency.symbol}")
     if not is_prepaid:
         return funds
