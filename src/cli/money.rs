@@ -10,5 +10,5 @@ pub(crate) mod books;
 pub(crate) mod cost;
 pub(crate) mod coverage;
 pub(crate) mod currency;
-mod entry_key;
+pub(crate) mod entry_key;
 mod unit;

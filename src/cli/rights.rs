@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod admission;
 pub(crate) mod audit;
+mod budget;
 mod confirmation;
 pub(crate) mod invite;
 pub(crate) mod token;

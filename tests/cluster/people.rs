@@ -39,6 +39,10 @@ impl Cluster {
         text
     }
 
+    fn free_token(&self, name: &str) -> String {
+        run(&mut self.local(0, &["token", "create", "--name", name, "--can", "submit", "--free"])).trim().to_owned()
+    }
+
     async fn token_of(&self, line: &str) -> String {
         let secret = line.parse::<Invitation>().unwrap().client.unwrap();
         let body = json!({"secret": hex::encode(secret.0), "key": "0".repeat(64)});
@@ -63,7 +67,7 @@ async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() 
     cluster.expect("invite ben --credit 1EUR", 4, "--max-price");
     cluster.expect("invite ben --credit 1.000EUR --max-price 0.25EUR", 2, "ambiguous");
     let line = cluster.expect("invite ben --credit 1EUR --max-price 0.25EUR", 0, "ciro_j_");
-    let unused = cluster.expect("invite ben --credit 1EUR", 0, "none was added");
+    let unused = cluster.expect("invite ben --credit 1EUR", 0, "none is added");
     let tokens = [cluster.token_of(&line).await, cluster.create_token(0, "ben", "submit")];
     for number in 0..5 {
         assert_eq!(cluster.submit_with(&tokens[number % 2], &number.to_string()).await, 201);
@@ -74,7 +78,7 @@ async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() 
     assert_eq!(cluster.read("/balance/statement?client=ben").await["spent"], "100");
     assert_eq!(cluster.read("/payouts").await["payees"][0]["owed"], "100");
 
-    let mut as_ben = cluster.remote(0, &["token", "create", "--name", "spare", "--can", "submit"]);
+    let mut as_ben = cluster.remote(0, &["token", "create", "--name", "spare", "--can", "submit", "--free"]);
     as_ben.env("CIRO_TOKEN", cluster.create_token(0, "ben", "admin"));
     said(as_ben, 0);
     cluster.expect("uninvite ben", 2, "--yes");
@@ -86,24 +90,34 @@ async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() 
     let secret = hex::encode(unused.parse::<Invitation>().unwrap().client.unwrap().0);
     let login = cluster.client.post(0, "/access/login", "late", &json!({"secret": secret, "key": secret})).await;
     assert_eq!(login.unwrap().code(), "invitation_revoked");
-    cluster.expect("invite ben", 0, "has had jobs");
-    cluster.expect("invite Ben", 0, "only in case or spaces");
+    assert_eq!(cluster.list("tag=of-ben&state=cancelled").await.len(), 2, "the waiting jobs spend nothing more");
+    cluster.expect("invite ben", 2, "add --same-person");
+    cluster.expect("invite ben --same-person", 0, "ciro_j_");
+    cluster.expect("invite Ben --free", 0, "only in case or spaces");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn people_who_would_compute_at_no_cost_are_named_and_so_is_work_that_a_removal_ends() {
+async fn people_compute_at_no_cost_only_on_request_and_work_that_a_removal_ends_is_named() {
     let mut cluster = Cluster::start_with(1, 0, &[WITH_TOKENS]).await;
     cluster.log_in().await;
     assert!(!cluster.expect("invite ada", 0, "ciro_j_").contains("no balance"));
-    cluster.expect("balance unit EUR", 0, "such as ada");
-    cluster.expect("invite olga", 0, "balance bind olga");
+    cluster.expect("balance unit EUR", 0, "\n  ada\n");
+    for line in ["invite olga", "token create --name olga --can submit", "invite ada --client-only"] {
+        cluster.expect(line, 2, "--credit 20EUR --max-price 10EUR, or --free");
+        cluster.expect(&format!("{line} --free"), 0, "ciro_");
+    }
+    cluster.expect("invite dan --credit 20 --max-price 1EUR", 2, "write 20EUR");
+    cluster.expect("token create --name dan --can submit --credit 20EUR --max-price 1EUR", 0, "ciro_t_");
+    cluster.expect("token create --name dan --can submit", 0, "ciro_t_");
+    let dan = cluster.read("/balance?client=dan").await;
+    assert_eq!((&dan["available"], &dan["warning"]), (&json!("20000000"), &Value::Null), "both tokens are prepaid");
     assert!(!cluster.expect("invite cy --credit 1EUR --max-price 1EUR", 0, "ciro_j_").contains("no balance"));
 
     let line = run(&mut cluster.local(0, &["invite", "otto", "--worker-only"]));
     let secret = line.parse::<Invitation>().unwrap().worker.unwrap();
     cluster.expect("worker admission closed", 0, "");
     cluster.add_worker_with(&format!("{}[network]\ninvitation = '{secret}'\n", config(0, "sleep 600")));
-    assert_eq!(cluster.submit_with(&cluster.create_token(0, "ben", "submit"), "one").await, 201);
+    assert_eq!(cluster.submit_with(&cluster.free_token("ben"), "one").await, 201);
     let worker = cluster.until_jobs("running", 1).await[0]["worker_id"].as_str().unwrap().to_owned();
     cluster.expect(&format!("worker dismiss {worker}"), 0, "jobs lose their work");
     cluster.expect(&format!("worker admit {worker}"), 0, "");
@@ -114,8 +128,8 @@ async fn people_who_would_compute_at_no_cost_are_named_and_so_is_work_that_a_rem
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_that_ignores_a_balance_is_named_and_a_set_balance_ends_at_its_amount() {
     let (cluster, _) = Cluster::in_euros(400, "sleep 600").await;
-    let token = cluster.create_token(0, "ben", "submit");
-    for line in ["balance credit ben 10EUR", "token create --name ben --can submit", "invite ben"] {
+    let token = cluster.free_token("ben");
+    for line in ["balance credit ben 10EUR", "token create --name ben --can submit --free", "invite ben --free"] {
         cluster.expect(line, 0, "balance bind ben");
     }
     cluster.expect("balance bind ben", 4, "--max-price");
@@ -135,13 +149,16 @@ async fn a_token_that_ignores_a_balance_is_named_and_a_set_balance_ends_at_its_a
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_job_after_a_change_of_the_unit_is_billed_with_the_new_decimals() {
     let (cluster, _) = Cluster::in_euros("2 EUR", "cat").await;
-    let token = cluster.create_token(0, "ben", "submit");
+    let token = cluster.free_token("ben");
     for (done, (decimals, price)) in [(2, "200"), (4, "20000"), (1, "20")].into_iter().enumerate() {
         cluster.expect(&format!("balance unit EUR --decimals {decimals} --relabel"), 0, "");
         cluster.submit_with(&token, price).await;
         let jobs = cluster.until_jobs("completed", done + 1).await;
         assert!(jobs.iter().any(|job| job["price"] == price), "{jobs:?}");
+        assert!(jobs.iter().all(|job| job["free"] == true && job["owed"] == "0"), "{jobs:?}");
     }
+    cluster.expect("job cost --client ben", 0, "0 owed for 3 jobs; free, because no balance pays: 3 jobs");
+    cluster.expect("job submit --type work --payload x --max-price 5", 2, "--max-price: 5 has no unit: write 5EUR");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,7 +181,7 @@ async fn a_unit_gets_six_decimals_only_while_no_stored_number_could_change_its_m
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_update_gives_a_new_limit_to_the_jobs_that_wait_and_leaves_those_that_run() {
     let (cluster, _) = Cluster::in_euros(400, "sleep 600").await;
-    let token = cluster.create_token(0, "ben", "submit");
+    let token = cluster.free_token("ben");
     let input = cluster.file("input", b"x");
     let update_with_limit = |limit: &str| {
         cluster.expect(&format!("balance bind ben --max-price {limit}"), 0, "");
@@ -235,7 +252,7 @@ async fn an_idle_worker_learns_of_added_servers_before_its_only_one_fails() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_update_with_a_token_runs_what_it_announces_and_its_repetition_nothing() {
     let cluster = Cluster::start_with(1, 0, &[]).await;
-    let token = cluster.create_token(0, "ben", "submit");
+    let token = cluster.free_token("ben");
     let update = |token: &str| {
         let mut update = cluster.remote(0, &["job", "submit", "--type=work", "--tag=k", "--update", "--payload=x"]);
         update.env("CIRO_TOKEN", token);

@@ -195,7 +195,7 @@ impl BalanceBody {
 }
 
 /// A client's name for a header.
-pub(super) fn plain_name(client: &str) -> &str {
+fn plain_name(client: &str) -> &str {
     let is_plain = client.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
     if is_plain { client } else { "CLIENT" }
 }

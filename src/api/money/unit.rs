@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use super::BODY_MAX;
-use super::balances::{plain_name, write};
+use super::balances::write;
 use crate::access::{Need, within};
 use crate::decode::{self, Int};
 use crate::problem::Problem;
@@ -20,9 +20,6 @@ use crate::request::Request;
 use crate::route::Route;
 use crate::{Api, respond};
 use ciro_bodies::currency::CurrencyBody;
-
-/// The most clients that a warning names.
-const NAMED_MAX: usize = 10;
 
 const DECIMALS_MAX: u64 = 18;
 
@@ -51,6 +48,8 @@ struct NewUnit {
 #[derive(Serialize, ToSchema)]
 struct NamedUnit {
     unit: Option<CurrencyBody>,
+    /// The clients with a token or an invitation whose jobs no balance pays for.
+    free_clients: Vec<String>,
 }
 
 fn currency(symbol: &str, decimals: Option<Int>) -> Result<Currency, Problem> {
@@ -81,7 +80,7 @@ async fn name(api: Api, request: Request) -> Result<Response, Problem> {
     let NewUnit { symbol, decimals, relabel } = decode::json(&request.body)?;
     let has_decimals = decimals.is_some();
     let unit = symbol.map(|symbol| currency(&symbol, decimals)).transpose()?;
-    let answer = NamedUnit { unit: unit.as_ref().map(CurrencyBody::of) };
+    let named = unit.as_ref().map(CurrencyBody::of);
     if let Some(unit) = unit.as_ref().filter(|_| !has_decimals) {
         api.client().read(|state| check_usual_decimals(state, unit))?;
     }
@@ -93,19 +92,11 @@ async fn name(api: Api, request: Request) -> Result<Response, Problem> {
         return Err(Rejection::Access(AccessError::BooksRefused(why.to_owned())).into());
     }
     write(&api, BooksCommand::NameUnit { unit, relabel }).await?;
-    Ok(respond::with_warning(respond::json(&answer)?, api.client().read(warning_of_unbound)))
+    respond::json(&NamedUnit { unit: named, free_clients: api.client().read(free_clients) })
 }
 
-/// Names some of the clients that were there before the unit, and still compute at no cost.
-fn warning_of_unbound(state: &State) -> Option<String> {
+fn free_clients(state: &State) -> Vec<String> {
     let with_token = state.access().tokens().map(|token| &*token.client);
     let clients = BTreeSet::from_iter(with_token.chain(state.access().tickets().map(|ticket| &*ticket.name)));
-    let unbound = clients.into_iter().filter(|client| state.can_ignore_balance(client));
-    let names = Vec::from_iter(unbound.take(NAMED_MAX).map(plain_name)).join(", ");
-    (!names.is_empty()).then(|| {
-        format!(
-            "no balance limits the jobs of some clients, such as {names}, and owners earn nothing for them. To change \
-             that, run `balance bind CLIENT --max-price AMOUNT`"
-        )
-    })
+    clients.into_iter().filter(|client| state.can_ignore_balance(client)).map(str::to_owned).collect()
 }

@@ -106,10 +106,23 @@ pub async fn change_all(client: &Client, path: &str, args: &BulkArgs, remote: &R
     if args.filters.on(Call::post(path)).query.is_empty() {
         return Err(Failure::new(Kind::Refused, "no filter is given").hint("for all jobs, add --state all"));
     }
-    let first = args
-        .filters
-        .on(Call::post(path).idempotent().query("consistency", "linearizable"))
-        .query("dry_run", args.dry_run);
+    let Total { matched, changed, refusal } =
+        change_each(client, args.filters.on(Call::post(path)).query("dry_run", args.dry_run)).await?;
+    let counts = json!({"matched": matched, "changed": changed});
+    if remote.json { output::json(&counts) } else { output::thing(&counts) }?;
+    refusal.map_or(Ok(()), |reason| Err(Failure::new(Kind::Refused, format!("some jobs were not changed: {reason}"))))
+}
+
+pub(crate) struct Total {
+    matched: Option<u64>,
+    pub changed: u64,
+    /// The first reason for which a job was not changed.
+    refusal: Option<String>,
+}
+
+/// Repeats a call that changes many jobs, until it has reached the last one.
+pub(crate) async fn change_each(client: &Client, call: Call) -> Result<Total, Failure> {
+    let first = call.idempotent().query("consistency", "linearizable");
     let (mut call, mut matched, mut changed, mut refusal) = (first.clone(), None, 0, None);
     let bar = output::progress(0, "changing");
     loop {
@@ -122,7 +135,5 @@ pub async fn change_all(client: &Client, path: &str, args: &BulkArgs, remote: &R
         call = first.clone().query("cursor", cursor);
     }
     bar.finish_and_clear();
-    let counts = json!({"matched": matched, "changed": changed});
-    if remote.json { output::json(&counts) } else { output::thing(&counts) }?;
-    refusal.map_or(Ok(()), |reason| Err(Failure::new(Kind::Refused, format!("some jobs were not changed: {reason}"))))
+    Ok(Total { matched, changed, refusal })
 }

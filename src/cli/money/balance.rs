@@ -57,7 +57,7 @@ pub enum Command {
 pub struct Change {
     /// The client of a token, as shown by `token list`
     client: String,
-    /// Such as 2.50EUR or 10STRK, or a whole number in the smallest unit
+    /// Such as 2.50EUR or 10STRK. In a cluster without a unit, also a whole number
     amount: BookedAmount,
     /// For the statement and the audit, such as the number of an invoice
     #[arg(long, value_name = "TEXT")]
@@ -99,7 +99,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
 }
 
 async fn change(path: &str, args: Change, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
-    let amount = args.amount.resolve("amount", currency::fetch(nodes).await?.as_ref())?;
+    let amount = args.amount.resolve("amount", &currency::Money::of_prices(nodes).await?)?;
     let body = json!({"client": args.client, "amount": amount.to_string(), "note": args.note});
     let send = async |call: &Call| show(nodes, call, remote).await;
     let shown = super::entry_key::send_once(Call::post(path).body(body), args.idempotency_key, send).await;
@@ -116,8 +116,8 @@ async fn has_no_token(client: &str, nodes: &Client) -> bool {
 }
 
 async fn bind(client: &str, max_price: Option<BookedAmount>, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
-    let currency = currency::fetch(nodes).await?;
-    let max_price = max_price.map(|amount| amount.resolve("--max-price", currency.as_ref())).transpose()?;
+    let money = currency::Money::of_prices(nodes).await?;
+    let max_price = max_price.map(|amount| amount.resolve("--max-price", &money)).transpose()?;
     let body = json!({"client": client, "max_price": max_price.map(|price| price.to_string())});
     show(nodes, &Call::post("/balances/bind").body(body).idempotent(), remote).await?;
     output::say("The balance pays for the jobs that this client submits from now on. Earlier ones stay as they are.");

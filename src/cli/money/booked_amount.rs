@@ -1,14 +1,13 @@
-//! Amounts for balances and payouts. A mistake in one is money, so `1.000EUR` is not taken for one euro, and `100` is
-//! not taken for a hundred millionths in silence.
+//! Amounts for balances and payouts. A mistake in one is money, so `1.000EUR` is not taken for one euro.
 
 use std::str::FromStr;
 
 use ciro_domain::Price;
 use ciro_domain::money::books::is_chain_token;
-use ciro_domain::money::currency::{Amount, Currency, NotAnAmount, USUAL_DECIMALS, cent, show};
+use ciro_domain::money::currency::{Amount, Currency, NotAnAmount, USUAL_DECIMALS};
 
+use super::currency::Money;
 use crate::error::Failure;
-use crate::terminal::output::say;
 
 #[derive(Clone, Debug)]
 pub struct BookedAmount {
@@ -30,7 +29,8 @@ impl FromStr for BookedAmount {
 
 impl BookedAmount {
     /// The amount in the smallest unit. `name` is for errors.
-    pub(crate) fn resolve(&self, name: &str, currency: Option<&Currency>) -> Result<Price, Failure> {
+    pub(crate) fn resolve(&self, name: &str, money: &Money) -> Result<Price, Failure> {
+        let currency = money.currency.as_ref();
         if let Some(((whole, rest), currency)) = self.groups.as_ref().zip(currency.filter(|it| has_ambiguous_point(it)))
         {
             let symbol = currency.symbol();
@@ -43,19 +43,7 @@ impl BookedAmount {
                 Failure::usage(message).hint(format!("write {whole}{rest}{symbol} for thousands, or {fraction}"))
             );
         }
-        if let Some(doubt) = self.doubt(currency) {
-            say(&format!("warning: {name}: {doubt}"));
-        }
-        self.amount.resolve(currency).map_err(|problem| Failure::usage(format!("{name}: {problem}")))
-    }
-
-    /// Says what a plain number comes to, if that is at most a cent of a unit with more decimals.
-    fn doubt(&self, currency: Option<&Currency>) -> Option<String> {
-        let (&Amount::Units(units), cent, symbol) = (&self.amount, cent(currency).0, currency?.symbol()) else {
-            return None;
-        };
-        (cent > 1 && (1..=cent).contains(&units.0))
-            .then(|| format!("{units} without a unit is only {}. Did you mean {units}{symbol}?", show(units, currency)))
+        money.units(&self.amount).map_err(|problem| Failure::usage(format!("{name}: {problem}")))
     }
 }
 
@@ -69,20 +57,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plain_number_up_to_a_cent_is_doubted() {
-        let doubt =
-            |text: &str, decimals| text.parse::<BookedAmount>().unwrap().doubt(Currency::new("EUR", decimals).as_ref());
-        assert_eq!(doubt("100", 6).unwrap(), "100 without a unit is only 0.0001 EUR. Did you mean 100EUR?");
-        for (text, decimals) in [("0", 6), ("10001", 6), ("0.0001EUR", 6), ("1", 2), ("1", 0)] {
-            assert_eq!(doubt(text, decimals), None, "{text}");
-        }
-    }
-
-    #[test]
     fn a_point_before_three_digits_is_ambiguous_in_a_unit_that_people_write_with_cents() {
         let read = |text: &str, decimals| {
             let amount: BookedAmount = text.parse().ok()?;
-            Some(amount.resolve("amount", Currency::new("EUR", decimals).as_ref()).ok()?.0)
+            Some(amount.resolve("amount", &Money { currency: Currency::new("EUR", decimals), is_unit: true }).ok()?.0)
         };
         for text in ["1.000EUR", " 12.500 eur", "1.000", "1,000EUR", "1.000.000EUR"] {
             assert_eq!([read(text, 0), read(text, 2), read(text, 6)], [None; 3], "{text}");
@@ -92,6 +70,9 @@ mod tests {
         let amounts = [read("12.3450EUR", 6), read("0.125EUR", 6), read("1.000EUR", 4)];
         assert_eq!(amounts, [12_345_000, 125_000, 10_000].map(Some));
         let in_tokens = "1.500USDC".parse::<BookedAmount>().unwrap();
-        assert_eq!(in_tokens.resolve("amount", Currency::new("USDC", 6).as_ref()).ok(), Some(Price(1_500_000)));
+        assert_eq!(
+            in_tokens.resolve("amount", &Money { currency: Currency::new("USDC", 6), is_unit: false }).ok(),
+            Some(Price(1_500_000))
+        );
     }
 }

@@ -161,7 +161,7 @@ pub async fn payout(command: PayoutCommand, remote: &Remote) -> Result<(), Failu
         }
         PayoutCommand::Record { payee, amount, note, idempotency_key } => {
             let payee = names::payee(&nodes, &payee).await?;
-            let amount = amount.resolve("amount", currency::of_books(&nodes).await?.as_ref())?;
+            let amount = amount.resolve("amount", &currency::Money::of_books(&nodes).await?)?;
             let body = json!({"payee": payee, "amount": amount.to_string(), "note": note});
             let send = async |call: &Call| change_payment(&nodes, call, remote).await;
             send_once(Call::post("/payouts/payments").body(body), idempotency_key, send).await
@@ -179,14 +179,14 @@ pub async fn payout(command: PayoutCommand, remote: &Remote) -> Result<(), Failu
 }
 
 async fn correct(args: Correction, nodes: &Client, remote: &Remote) -> Result<(), Failure> {
-    let currency = currency::of_books(nodes).await?;
+    let money = currency::Money::of_books(nodes).await?;
     let sign = if args.subtract.is_some() { "-" } else { "" };
-    let amount = args.add.or(args.subtract).map(|amount| amount.resolve("amount", currency.as_ref())).transpose()?;
+    let amount = args.add.or(args.subtract).map(|amount| amount.resolve("amount", &money)).transpose()?;
     let amount = format!("{sign}{}", amount.unwrap_or_default());
     let body = json!({"payee": names::payee(nodes, &args.payee).await?, "amount": amount, "note": args.note});
     let send = async |call: &Call| {
         let correction = nodes.call(call).await?.body;
-        if remote.json { output::json(&correction) } else { table(vec![correction], CORRECTIONS, currency) }
+        if remote.json { output::json(&correction) } else { table(vec![correction], CORRECTIONS, money.currency) }
     };
     send_once(Call::post("/payouts/corrections").body(body), args.idempotency_key, send).await
 }

@@ -7,7 +7,7 @@ use crate::error::{Failure, Kind};
 use crate::submit::submission_log::until_interrupted;
 
 /// Without a `given` key it makes one. A repetition without that key would book the entry again.
-pub(super) async fn send_once(
+pub(crate) async fn send_once(
     call: Call,
     given: Option<String>,
     send: impl AsyncFnOnce(&Call) -> Result<(), Failure>,

@@ -46,7 +46,18 @@ pub(super) async fn run(args: Args, nodes: &Client, remote: &Remote) -> Result<(
         Some(unit) => output::line(&format!("the plain amount 1 now means {}", unit.unrounded(1)))?,
         None => output::line("the cluster has no unit")?,
     }
+    say_free_clients(&answer);
     Ok(())
+}
+
+fn say_free_clients(answer: &Value) {
+    let names = Vec::from_iter(answer["free_clients"].as_array().into_iter().flatten().map(cell));
+    if answer["unit"].is_null() || names.is_empty() {
+        return;
+    }
+    say("No balance pays for the jobs of these clients, so they cost nothing, and owners earn nothing for them:");
+    names.iter().for_each(|name| say(&format!("  {name}")));
+    say("To change that, run `balance bind CLIENT --max-price AMOUNT` and `balance credit CLIENT AMOUNT`.");
 }
 
 /// Says how amounts will read. Returns false if no unit is replaced, or if the node will refuse the new one.

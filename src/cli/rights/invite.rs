@@ -16,8 +16,6 @@ use crate::connection::cluster_addresses::Addresses;
 use crate::connection::credential::tidy;
 use crate::connection::node_url;
 use crate::error::{Failure, Kind};
-use crate::money::booked_amount::BookedAmount;
-use crate::money::currency;
 use crate::terminal::output::{self, say};
 
 /// Number of bytes that are read of an invitation's file, which may be a whole mail.
@@ -27,13 +25,12 @@ const COLUMNS: &[(&str, &str)] =
     &[("name", "name"), ("for", "role"), ("state", "state"), ("used by", "used_by"), ("expires", "expires_at")];
 
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("budget").multiple(true))]
 pub struct Args {
     /// The person, and the client of that person's jobs. Repeat the command for each further machine
     #[arg(required_unless_present = "list")]
     name: Option<String>,
     /// Only admit a worker
-    #[arg(long, conflicts_with = "client_only")]
+    #[arg(long, conflicts_with_all = ["client_only", "budget"])]
     worker_only: bool,
     /// Only give a token
     #[arg(long)]
@@ -41,15 +38,11 @@ pub struct Args {
     /// The worker also becomes trusted
     #[arg(long, conflicts_with = "client_only")]
     trusted: bool,
-    /// The person's balance pays for the jobs of all tokens of that name, as after `balance bind`
-    #[arg(long, conflicts_with = "worker_only", group = "budget")]
-    prepaid: bool,
-    /// As --prepaid, with a first credit such as 10EUR. A name that has had credit gets none
-    #[arg(long, value_name = "AMOUNT", conflicts_with = "worker_only", group = "budget")]
-    credit: Option<BookedAmount>,
-    /// With --prepaid or --credit: the highest price of jobs that name none. Required unless there is a default
-    #[arg(long, value_name = "AMOUNT", requires = "budget")]
-    max_price: Option<BookedAmount>,
+    #[command(flatten)]
+    budget: super::budget::Args,
+    /// The name has had jobs, and this is their owner. The line's token can read them, and their results and files
+    #[arg(long)]
+    same_person: bool,
     /// How long the line can be used: a number and s, m, h or d
     #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = seconds)]
     expires: u64,
@@ -65,20 +58,16 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
     };
     let only = args.worker_only.then_some("worker").or(args.client_only.then_some("client"));
     let mut body = json!({ "name": name, "only": only, "trusted": args.trusted, "ttl_secs": args.expires });
-    add_budget(args, &mut body, &client).await?;
-    let has_had_jobs = !args.worker_only && has_had_jobs(name, &client).await?;
+    if !args.worker_only {
+        ensure_same_person(args, name, &client).await?;
+        if let Some(budget) = args.budget.decide(name, true, &client).await? {
+            body["prepaid"] = true.into();
+            body["credit"] = json!(budget.credit);
+            body["max_price"] = json!(budget.max_price);
+        }
+    }
     // Nobody has the secrets of an invitation whose answer was lost, so making another one is safe.
     let answer = client.call(&Call::post("/invitations").body(body).idempotent()).await?.body;
-    if has_had_jobs {
-        say(&format!(
-            "warning: {name} has had jobs. Whoever uses this line can read them, and their results and files"
-        ));
-    }
-    if args.credit.is_some() && answer["credited"] == false {
-        say(&format!(
-            "warning: {name} has had credit before, so none was added. See `balance show`, and use `balance credit`"
-        ));
-    }
     if remote.json {
         addresses(args, &answer).warnings().for_each(|warning| say(&warning));
         return output::json(&answer);
@@ -99,18 +88,16 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn add_budget(args: &Args, body: &mut Value, client: &Client) -> Result<(), Failure> {
-    if !args.prepaid && args.credit.is_none() {
+/// Another person of that name would get the first one's results.
+async fn ensure_same_person(args: &Args, name: &str, client: &Client) -> Result<(), Failure> {
+    if args.same_person || !has_had_jobs(name, client).await? {
         return Ok(());
     }
-    let currency = currency::fetch(client).await?;
-    body["prepaid"] = true.into();
-    for (field, flag, amount) in [("credit", "--credit", &args.credit), ("max_price", "--max-price", &args.max_price)] {
-        if let Some(amount) = amount {
-            body[field] = amount.resolve(flag, currency.as_ref())?.to_string().into();
-        }
-    }
-    Ok(())
+    let finding =
+        format!("{name} has had jobs, and whoever uses this line could read them, and their results and files");
+    Err(Failure::usage(finding).hint(
+        "for that same person, add --same-person, or --worker-only for a further PC. Otherwise choose another name",
+    ))
 }
 
 async fn has_had_jobs(name: &str, client: &Client) -> Result<bool, Failure> {

@@ -2,7 +2,6 @@
 
 use ciro_base::text_input::parse_duration;
 use ciro_bodies::access::TokenBody;
-use ciro_domain::money::currency::Amount;
 use serde_json::json;
 
 use crate::Remote;
@@ -10,7 +9,6 @@ use crate::cluster::members::{rows, seconds};
 use crate::connection::client::{Call, Client, fresh, segment};
 use crate::connection::typed::Typed;
 use crate::error::{Failure, Kind, printable};
-use crate::money::currency;
 use crate::terminal::output;
 use crate::terminal::output::say;
 use crate::terminal::suggested::Suggested;
@@ -37,7 +35,7 @@ Examples:
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Create a token. Standard output gets only the token, which is not shown again
-    Create(CreateArgs),
+    Create(Box<CreateArgs>),
     /// List tokens, without their secrets; expired and revoked ones are listed for 30 days
     List,
     /// Show a token, without its secret
@@ -96,12 +94,8 @@ pub struct CreateArgs {
     /// All jobs of the token run only on trusted workers
     #[arg(long)]
     only_trusted: bool,
-    /// All jobs of the token are paid from its client's balance
-    #[arg(long)]
-    prepaid: bool,
-    /// With --prepaid: the highest price of jobs that name none, such as 0.5STRK
-    #[arg(long, value_name = "AMOUNT", requires = "prepaid")]
-    max_price: Option<Amount>,
+    #[command(flatten)]
+    budget: super::budget::Args,
 }
 
 /// Parses a duration to seconds. 0 stands for `never`.
@@ -118,16 +112,7 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
     let client = remote.client()?;
     let path = |id: &str| format!("/tokens/{}", segment(id_of(id)));
     match command {
-        Command::Create(args) => {
-            let mut body = json!({
-                "name": args.name, "rights": args.can, "client": args.client, "accounts": args.charge,
-                "rate": args.rate, "ttl_secs": args.expires, "only_trusted": args.only_trusted, "prepaid": args.prepaid,
-            });
-            if let Some(amount) = &args.max_price {
-                body["max_price"] = currency::units("--max-price", amount, &client).await?.into();
-            }
-            issue(&client, &Call::post("/tokens").body(body), remote).await
-        }
+        Command::Create(args) => create(&args, &client, remote).await,
         Command::List => rows(&client, &fresh("/tokens"), "tokens", COLUMNS, remote).await,
         Command::Show { id } => show(&client, id_of(&id), remote).await,
         Command::Rotate { id, grace } => {
@@ -149,6 +134,23 @@ pub async fn run(command: Command, remote: &Remote) -> Result<(), Failure> {
                 false => failure,
             })
         }
+    }
+}
+
+async fn create(args: &CreateArgs, client: &Client, remote: &Remote) -> Result<(), Failure> {
+    let owner = args.client.as_deref().unwrap_or(&args.name);
+    // An administrator decides about all money, and must get a token also after the last one was lost.
+    let is_for_jobs = args.can.iter().any(|right| right == "submit");
+    let budget = args.budget.decide(owner, is_for_jobs, client).await?;
+    let body = json!({
+        "name": args.name, "rights": args.can, "client": args.client, "accounts": args.charge,
+        "rate": args.rate, "ttl_secs": args.expires, "only_trusted": args.only_trusted,
+        "prepaid": budget.is_some(), "max_price": budget.as_ref().and_then(|budget| budget.max_price),
+    });
+    issue(client, &Call::post("/tokens").body(body), remote).await?;
+    match budget {
+        Some(budget) => budget.give_credit(owner, client).await,
+        None => Ok(()),
     }
 }
 

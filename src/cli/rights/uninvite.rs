@@ -1,4 +1,4 @@
-//! `uninvite`: removes a person, and says which tokens that has ended.
+//! `uninvite`: removes a person, cancels that person's waiting jobs, and says which tokens that has ended.
 
 use std::io::IsTerminal as _;
 
@@ -11,6 +11,7 @@ use crate::connection::client::{Call, Client, fresh, segment};
 use crate::connection::pages::pages;
 use crate::connection::typed::Typed;
 use crate::error::{Failure, printable};
+use crate::jobs::job_filters::change_each;
 use crate::terminal::output::{self, say};
 
 const COLUMNS: &[(&str, &str)] = &[("revoked token", "id"), ("name", "name"), ("rights", "rights")];
@@ -54,10 +55,8 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
     } else if !own.is_empty() {
         output::list_of(&own, COLUMNS)?;
     }
-    say(&format!(
-        "The lines and tokens of {name} are revoked, and the workers are dismissed. Jobs that {name} has submitted \
-         continue: `job cancel --client` ends them."
-    ));
+    say(&format!("The lines and tokens of {name} are revoked, and the workers are dismissed."));
+    cancel_waiting_jobs(&client, name).await;
     say_workers(&lines, name);
     for grant in &grants {
         let (action, target) = (&grant.action, printable(&grant.target));
@@ -77,6 +76,16 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
         );
     }
     Ok(())
+}
+
+/// They would go on spending the balance. It fails if the caller has just revoked its own token.
+async fn cancel_waiting_jobs(client: &Client, name: &str) {
+    let call = Call::post("/jobs/cancel").query("client", name).query("state", "pending");
+    let done = match change_each(client, call).await {
+        Ok(total) => format!("Cancelled: {}. Running jobs continue", output::counted(total.changed, "waiting job")),
+        Err(failure) => format!("warning: no waiting job was cancelled: {}. All jobs continue", failure.message),
+    };
+    say(&format!("{done}, unless you run `job cancel-all --client {name}`. No file was deleted."));
 }
 
 fn workers_of<'a>(lines: &'a [TicketBody], name: &str) -> Vec<&'a str> {

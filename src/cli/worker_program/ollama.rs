@@ -93,11 +93,11 @@ fn describe_models(draft: &Draft, runtime: &Runtime) -> Result<(), Failure> {
 /// If both are 0, a request pays the worker's other prices.
 fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market) -> Result<(), Failure> {
     let flag = ("--per-million-in", &flags.per_million_in);
-    let input = interview.ask_price("Price of a million tokens in", flag, Price(0), market, |draft, amount| {
+    let input = interview.ask_price("Price of a million tokens in", flag, Ok(Price(0)), market, |draft, amount| {
         set(draft, "prices", toml! { "*" = { input = amount, output = "0" } }.into());
     })?;
     let flag = ("--per-million-out", &flags.per_million_out);
-    let output = interview.ask_price("Price of a million tokens out", flag, input, market, |draft, amount| {
+    let output = interview.ask_price("Price of a million tokens out", flag, Ok(input), market, |draft, amount| {
         let prices = server(draft).and_then(|server| server.get_mut("prices")?.get_mut("*")?.get_mut("output"));
         prices.into_iter().for_each(|output| *output = amount.clone().into());
     })?;

@@ -13,6 +13,7 @@ use ciro_worker::owner::status::Market;
 use toml::{Table, Value};
 
 use crate::error::{Failure, Kind, printable};
+use crate::money::currency::Money;
 use crate::terminal::output::say;
 
 #[derive(Clone, Default)]
@@ -80,23 +81,24 @@ impl Interview {
         }
     }
 
-    /// `enter` gets the amount as the configuration has it.
+    /// `usual` is the default, or the reason for which there is none. `enter` gets the amount as the configuration has it.
     pub fn ask_price(
         &mut self,
         question: &str,
         flag: Flag<'_>,
-        usual: Price,
+        usual: Result<Price, &str>,
         market: &Market,
         enter: impl Fn(&mut Draft, String),
     ) -> Result<Price, Failure> {
-        self.ask(question, flag, &market.show(usual), |draft, answer| {
-            let amount = answer.parse::<Amount>().map_err(|error| error.to_string())?;
-            // Somebody who types 2 hardly means 2 of the smallest unit.
-            if let (Amount::Units(Price(1..)), Some(currency), None) = (&amount, &market.currency, flag.1) {
-                return Err(format!("add the token's symbol, such as {amount} {}", currency.symbol()));
+        let default = usual.map(|usual| market.show(usual)).unwrap_or_default();
+        self.ask(question, flag, &default, |draft, answer| {
+            if let (Err(why), "") = (usual, answer) {
+                return Err(why.to_owned());
             }
+            let amount = answer.parse::<Amount>().map_err(|error| error.to_string())?;
             enter(draft, amount.to_string());
-            amount.resolve(market.currency.as_ref())
+            // Somebody who answers 2 hardly means 2 of the smallest unit, also of a token.
+            Money { currency: market.currency.clone(), is_unit: market.is_unit || flag.1.is_none() }.units(&amount)
         })
     }
 }

@@ -37,6 +37,9 @@ const NO_RUNS: &str = "warning: this worker will get no `ciro run` and no functi
 const OVERWRITE: &str = "edit it, or set --overwrite, which keeps none of its prices and settings. \
                          A dismissed worker needs only the operator's `worker admit`";
 
+const NEEDS_CPU_PRICE: &str =
+    "a price for GPUs needs one for CPUs, or jobs without a GPU use this PC for free. Name one, or 0 to allow that";
+
 const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,7 +113,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     let needs_no_account = market.is_unit && std::io::stdin().is_terminal();
     interview.skipping(skips_money || needs_no_account, |interview| ask_payment(interview, flags, &market))?;
     let has_gpus = ask_share(&mut interview, flags)?;
-    interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus))?;
+    interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus, purpose))?;
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
     let runs_client_code = engine.is_some() || flags.run_here;
     propose_keep_warm(&mut interview, runs_client_code);
@@ -151,7 +154,6 @@ pub(super) fn start_service(answers: &Answers) -> Result<(), Failure> {
 fn first_draft(args: &Args, purpose: Purpose, data_dir: &Path) -> Result<Draft, Failure> {
     let mut draft = Draft(toml! {
         limits = { low_priority = true, enforce_share = true }
-        price = { charge_time_used = true }
         jobs = { wasm = { builtin = "wasm" } }
     });
     draft.set("worker", "data_dir", data_dir.display().to_string());
@@ -341,7 +343,13 @@ fn ask_gpus(interview: &mut Interview, flags: &Setup, working: u32, may_have_any
     })
 }
 
-fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market, has_gpus: bool) -> Result<(), Failure> {
+fn ask_prices(
+    interview: &mut Interview,
+    flags: &Setup,
+    market: &Market,
+    has_gpus: bool,
+    purpose: Purpose,
+) -> Result<(), Failure> {
     match status::going_prices(market).join(", ").as_str() {
         _ if interview.takes_defaults && !market.has_money() => {}
         "" => say("No prices of other workers are known."),
@@ -349,18 +357,15 @@ fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market, has_gpu
     }
     let others = market.hourly_prices;
     let per_gpu_hour = flags.per_gpu_hour.clone().or_else(|| (!has_gpus).then(|| "0".to_owned()));
-    ask_price(
-        interview,
-        "Price per GPU hour",
-        ("--per-gpu-hour", &per_gpu_hour),
-        "per_gpu_hour",
-        others.per_gpu,
-        market,
-    )?;
+    let flag = ("--per-gpu-hour", &per_gpu_hour);
+    let per_gpu = ask_price(interview, "Price per GPU hour", flag, "per_gpu_hour", Ok(others.per_gpu), market)?;
+    // Scripts pipe the answers of `setup`, and rely on its defaults.
+    let has_default = per_gpu.0 == 0 || others.per_cpu.0 > 0 || purpose == Purpose::Setup;
+    let usual = if has_default { Ok(others.per_cpu) } else { Err(NEEDS_CPU_PRICE) };
     let flag = ("--per-cpu-hour", &flags.per_cpu_hour);
-    let per_cpu = ask_price(interview, "Price per CPU hour", flag, "per_cpu_hour", others.per_cpu, market)?;
+    let per_cpu = ask_price(interview, "Price per CPU hour", flag, "per_cpu_hour", usual, market)?;
     let flag = ("--per-memory-gb-hour", &flags.per_memory_gb_hour);
-    ask_price(interview, "Price per GB hour of memory", flag, "per_memory_gb_hour", others.per_memory_gb, market)?;
+    ask_price(interview, "Price per GB hour of memory", flag, "per_memory_gb_hour", Ok(others.per_memory_gb), market)?;
     // Without a price for the CPU, the defaults would make jobs free. But a job's bill is no price for hours of a GPU.
     let needs_price = per_cpu.0 == 0 && !has_gpus && others.per_gpu.0 == 0;
     let going = market.going_prices.values().copied().filter(|price| price.0 > 0 && needs_price).min();
@@ -369,7 +374,7 @@ fn ask_prices(interview: &mut Interview, flags: &Setup, market: &Market, has_gpu
         "Price added to each job",
         ("--price", &flags.price),
         "default",
-        going.unwrap_or_default(),
+        Ok(going.unwrap_or_default()),
         market,
     )
     .map(drop)
@@ -380,7 +385,7 @@ fn ask_price(
     question: &str,
     flag: Flag<'_>,
     key: &str,
-    usual: Price,
+    usual: Result<Price, &str>,
     market: &Market,
 ) -> Result<Price, Failure> {
     interview.ask_price(question, flag, usual, market, |draft, amount| draft.set("price", key, amount))

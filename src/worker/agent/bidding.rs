@@ -45,7 +45,7 @@ impl Agent {
 
     /// Converts the prices that are written in tokens, when a coordinator has named the cluster's token.
     pub(super) fn follow_currency(&mut self) {
-        if self.currency.has_changed().unwrap_or_default() && self.settings.price_list.needs_currency() {
+        if self.currency.has_changed().unwrap_or_default() && self.settings.price_list.depends_on_currency() {
             self.declare_prices();
         }
     }

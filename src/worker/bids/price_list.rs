@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_domain::Price;
 use ciro_domain::jobs::models;
-use ciro_domain::money::currency::Currency;
+use ciro_domain::money::currency::{self, Currency};
 use ciro_domain::money::metering::{self, HourlyPrices};
 use ciro_domain::money::model_tokens::TokenPrices;
 use ciro_domain::workers::matching::{ACCEPTS_CREDIT, ONLY_SETTLED};
@@ -44,9 +44,22 @@ impl PriceList {
         self.all().any(|amount| amount.0.symbol().is_some())
     }
 
+    /// Whether [`Self::problem`] can depend on the cluster's currency.
+    pub fn depends_on_currency(&self) -> bool {
+        self.needs_currency() || !are_zero(self.hourly())
+    }
+
     /// Why the prices cannot be converted with this token.
     pub fn problem(&self, currency: Option<&Currency>) -> Option<String> {
-        self.all().find_map(|amount| amount.0.resolve(currency).err())
+        self.all().find_map(|amount| amount.0.resolve(currency).err()).or_else(|| self.forgotten_unit(currency?))
+    }
+
+    /// Somebody who writes 2 for an hour does not mean two millionths.
+    fn forgotten_unit(&self, currency: &Currency) -> Option<String> {
+        let below_cent = Price(1)..currency::cent(Some(currency));
+        let is_below_cent = |amount: &&Amount| amount.0.symbol().is_none() && below_cent.contains(&units(amount, None));
+        let amount = &self.hourly().into_iter().find(is_below_cent)?.0;
+        Some(format!("{amount} for an hour has no unit: write such as \"{amount} {}\"", currency.symbol()))
     }
 
     /// Writes the prices into the terms of each job type, and returns the hourly ones. A price with a
@@ -110,7 +123,7 @@ impl PriceList {
     /// Says what the first price without a symbol comes to, in a cluster that has a token.
     pub fn unit_warning(&self, currency: Option<&Currency>) -> Option<String> {
         let bare = self.all().find(|amount| amount.0.symbol().is_none() && !amount.0.is_zero())?;
-        let (symbol, shown) = (currency?.symbol(), ciro_domain::money::currency::show(units(bare, currency), currency));
+        let (symbol, shown) = (currency?.symbol(), currency::show(units(bare, currency), currency));
         Some(format!("the price {} has no symbol, so it is {shown}: write such as \"0.5 {symbol}\"", bare.0))
     }
 

@@ -134,7 +134,7 @@ impl Monitor {
 
     /// Refuses prices that the cluster's currency cannot express. While no leader answers, an unknown one may fit.
     pub async fn reload(&self, settings: Settings) -> Result<(), String> {
-        if settings.price_list.needs_currency() {
+        if settings.price_list.depends_on_currency() {
             let status = self.status(false).await;
             let has_leader = status.connected && !status.causes.iter().any(|cause| cause.code == "no_leader");
             let currency = status.market.currency.as_ref();
