@@ -19,6 +19,8 @@ x-node-environment: &node-environment
   CIRO__CLUSTER__EXPECT: "3"
   CIRO__CLUSTER__SECRET_FILE: /secret/cluster.secret
   CIRO__CLUSTER__TOKENS: optional
+  # Only these services reach the mesh, and without tokens each of them could admit itself.
+  CIRO__CLUSTER__CLOSED: "false"
   CIRO__KAFKA__ENABLED: "true"
   CIRO__KAFKA__BOOTSTRAP_SERVERS: kafka:9092
   CIRO__KAFKA__CREATE_TOPICS: "true"

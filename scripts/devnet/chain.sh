@@ -54,7 +54,7 @@ chain_settings() {
     JOB_MANAGER_ADDRESS="$(chain_part contract)" ACCOUNT_ADDRESS="$(chain_part account)" FOLLOW_FROM_BLOCK="$(chain_part block)" \
     KEYSTORE="$RUN/chain.keystore" KEYSTORE_PASSWORD_FILE="$RUN/chain.password" \
     DEFAULT_MAX_PRICE="$DEFAULT_MAX_PRICE" SETTLEMENT=settle_later IDLE_POLL_SECS=1 \
-    VAULT_ADDRESS="$(chain_part vault)" PAYOUT_INTERVAL_SECS=2 MAX_BLOCK_AGE_SECS=0
+    VAULT_ADDRESS="$(chain_part vault)" PAYOUT_INTERVAL_SECS=2 MAX_BLOCK_AGE_SECS=0 ACCEPT_CONTRACT_JOBS=true
 }
 
 # The settings of worker N: price and payout address. The address has no key, because receiving tokens needs none.

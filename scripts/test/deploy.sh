@@ -235,9 +235,11 @@ stop_container() {
 
 # A node with this repository's configuration files, and a worker with variables alone.
 single_container() {
+  local invitation
   step 'one node and one worker'
   plug_in node && container node --volume "$ROOT/config:/app/config" ciro-coordinator && plug_in worker &&
-    container worker --env CIRO_WORKER__NETWORK__COORDINATORS=node ciro-coordinator ciro-worker &&
+    invitation=$(podman exec node ciro-coordinator --local worker invite) &&
+    container worker --env CIRO_WORKER__NETWORK__COORDINATORS=node --env "CIRO_WORKER_INVITATION=$invitation" ciro-coordinator ciro-worker &&
     within 60 'the node answers' answers node /health/ready && within 30 'the node is healthy' podman healthcheck run node &&
     within 30 'the worker is healthy' podman healthcheck run worker &&
     podman exec node ciro-coordinator --local job submit --type sha256 --payload hello --wait || return
@@ -257,8 +259,8 @@ single_pod() {
 # render REPLICAS
 render() {
   render_chart --values tests/deploy/values.yaml --set "node.replicas=$1" >"$SITE/manifests.yaml" &&
-    printf -- '---\n{kind: Secret, metadata: {name: own}, data: {cluster.secret: %s}}\n' \
-      "$(base64 <<<'the secret of the pods in this test')" >>"$SITE/manifests.yaml"
+    printf -- '---\n{kind: Secret, metadata: {name: own}, data: {cluster.secret: %s, worker.secret: %s}}\n' \
+      "$(base64 <<<'the secret of the pods in this test')" "$(base64 <<<'the secret of their workers')" >>"$SITE/manifests.yaml"
 }
 
 # start_pod NAME: with a new address, as every new pod has.

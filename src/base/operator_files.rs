@@ -141,6 +141,23 @@ pub fn read_secret(path: &Path, what: &str) -> io::Result<String> {
     Ok(read_text(file, 4 << 10)?.lines().next().unwrap_or_default().to_owned())
 }
 
+/// The invitation from a file with the workers' secret. `None` if the path is empty, or there is no such file.
+///
+/// # Errors
+///
+/// The file cannot be read, or its secret is so short that it could be guessed.
+pub fn read_worker_secret(path: &Path) -> io::Result<Option<ciro_domain::access::WorkerInvitation>> {
+    const SECRET_MIN: usize = 16;
+    let secret = match read_secret(path, "secret of the workers") {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        secret => secret?,
+    };
+    if secret.trim().len() < SECRET_MIN {
+        return Err(io::Error::other(format!("its first line needs at least {SECRET_MIN} characters")));
+    }
+    Ok(Some(ciro_domain::access::WorkerInvitation::of_shared_secret(secret.trim())))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

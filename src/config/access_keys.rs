@@ -13,9 +13,17 @@ pub(super) const TOKENS: Key = word(
 
 pub(super) const CLOSED: Key = flag(
     "cluster.closed",
-    always(Const::Bool(false)),
+    Default::By(|environment| Const::Bool(!environment.is_local())),
     "Whether a new cluster takes only invited or admitted workers, from its first moment on. Later, \
      `ciro-coordinator worker admission` decides.",
+);
+
+pub(super) const WORKER_SECRET_FILE: Key = word(
+    "cluster.worker_secret_file",
+    rule::path,
+    EMPTY,
+    "File with a secret that admits every worker which has it in network.secret_file, as those of the Helm chart and \
+     of the package on a node's own machine. It must differ from cluster.secret. A file that does not exist admits none.",
 );
 
 pub(super) const ADMIN_SOCKET: Key = word(
@@ -136,6 +144,13 @@ mod tests {
         assert!(load(&[certificate, key]).is_ok());
         assert!(load(&[certificate]).unwrap_err().contains("needs api.tls_key_file too"));
         assert!(load(&[key]).unwrap_err().contains("needs api.tls_certificate_file too"));
+    }
+
+    #[test]
+    fn a_new_cluster_is_open_only_in_development_and_tests() {
+        for environment in Environment::ALL {
+            assert_eq!(Config::defaults(environment).cluster.closed, !environment.is_local(), "{environment}");
+        }
     }
 
     #[test]

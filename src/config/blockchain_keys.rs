@@ -2,7 +2,7 @@
 
 use super::Environment;
 use super::defaults::rpc_url;
-use super::key::{Const, Default, EMPTY, Key, OFF, ON, always, flag, hidden, integer, list, word};
+use super::key::{Const, Default, EMPTY, Key, OFF, always, flag, hidden, integer, list, word};
 use super::rule;
 
 const JOB_MANAGER: &str = "0x00bf025663b8a7c7e43393f082b10afe66bd9ddb06fb5e521e3adbcf693094bd";
@@ -133,7 +133,7 @@ pub(super) const CHARGE_CLIENTS: Key = flag(
 
 pub(super) const ACCEPT_CONTRACT_JOBS: Key = flag(
     "blockchain.accept_contract_jobs",
-    ON,
+    OFF,
     "Run jobs that others submit to the contract. They need no token, and this cluster's account pays the gas to \
      reserve and settle them.",
 );

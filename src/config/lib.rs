@@ -234,6 +234,8 @@ pub struct Cluster {
     pub tokens: Tokens,
     /// Whether a new cluster takes only admitted workers.
     pub closed: bool,
+    /// Empty if there is none.
+    pub worker_secret_file: PathBuf,
     /// Hosts of the other nodes.
     pub peers: Vec<String>,
     /// 0 if this node starts no cluster with the secret.

@@ -167,6 +167,7 @@ const KEYS: &[Key] = &[
     // cluster
     access_keys::TOKENS,
     access_keys::CLOSED,
+    access_keys::WORKER_SECRET_FILE,
     membership::PEERS,
     membership::EXPECT,
     membership::SECRET,

@@ -147,7 +147,7 @@ async fn start(
         warn_of_new_directory(&config);
     }
     let plan = join::plan(&config, joins, new).map_err(Error::Join)?;
-    let cluster_key = peers::key(&config)?;
+    let (cluster_key, shared_invitation) = (peers::key(&config)?, peers::shared_invitation(&config)?);
     let files = open_files(&config, new, plan.is_some() || cluster_key.is_some(), &groups.mesh).await?;
     let ignored_join = if new { vec![] } else { join::others(plan.as_ref(), id) };
     let listening = listen(config.api.bind).await?;
@@ -170,7 +170,7 @@ async fn start(
     let files = files.start(raft.client(), mesh.clone(), &groups.mesh);
     let intake =
         heartbeat_intake::HeartbeatIntake::start(heartbeats.clone(), raft.client(), mesh.clone(), &groups.mesh);
-    let services = route::Services::new(&raft, &mesh, &answers, &files, intake, &lost_bids);
+    let services = route::Services::new(&raft, &mesh, &answers, &files, intake, &lost_bids, shared_invitation);
     route::start(inbox, services, &bid_inbox, &groups.mesh);
 
     let leader = leader::Context {

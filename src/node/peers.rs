@@ -31,6 +31,14 @@ pub enum Error {
         .0.display()
     )]
     Short(PathBuf),
+    #[error("read cluster.worker_secret_file {}", .0.display())]
+    WorkerSecret(PathBuf, #[source] std::io::Error),
+}
+
+/// The invitation that admits the operator's own workers. `None`: there is no such secret.
+pub(super) fn shared_invitation(config: &Config) -> Result<Option<ciro_domain::access::WorkerInvitation>, Error> {
+    let path = &config.cluster.worker_secret_file;
+    operator_files::read_worker_secret(path).map_err(|error| Error::WorkerSecret(path.clone(), error))
 }
 
 /// The key of the cluster's secret. `None`: there is no secret.

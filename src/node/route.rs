@@ -57,7 +57,7 @@ pub(super) struct Services {
     pub mesh: Handle,
     pub answers: Answers,
     pub files: ciro_files::Files,
-    pub inquiries: worker_reports::Inquiries,
+    pub reception: worker_reports::Reception,
     pub intake: HeartbeatIntake,
 }
 
@@ -69,6 +69,7 @@ impl Services {
         files: &ciro_files::Files,
         intake: HeartbeatIntake,
         lost_bids: &UnplacedRounds,
+        shared_invitation: Option<ciro_domain::access::WorkerInvitation>,
     ) -> Self {
         let inquiries = worker_reports::Inquiries::new(lost_bids.clone());
         Self {
@@ -76,7 +77,7 @@ impl Services {
             mesh: mesh.clone(),
             answers: answers.clone(),
             files: files.clone(),
-            inquiries,
+            reception: worker_reports::Reception { inquiries, shared_invitation },
             intake,
         }
     }
@@ -112,7 +113,7 @@ pub(super) fn start(inbox: Inbox, services: Services, bid_inbox: &BidInbox, task
 /// Answers one request. The mesh limits concurrent requests per stream. There may be thousands of workers, so their
 /// requests also share a [`RequestMemory`].
 async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request) {
-    let Services { raft, mesh, answers, files, inquiries, intake } = &*services;
+    let Services { raft, mesh, answers, files, reception, intake } = &*services;
     let Request { peer, lane, body, reply } = request;
     match lane {
         Lane::Append | Lane::Control | Lane::Snapshot | Lane::Forward | Lane::Join => {
@@ -155,7 +156,7 @@ async fn answer(services: Arc<Services>, memory: RequestMemory, request: Request
             let blame = |offence| mesh.penalise(peer, offence);
             let take_heartbeat = |body| intake.take_direct(peer, body);
             let addresses = || mesh.member_addresses();
-            match worker_reports::serve(&raft.client(), inquiries, peer, body, addresses, take_heartbeat, blame).await {
+            match worker_reports::serve(&raft.client(), reception, peer, body, addresses, take_heartbeat, blame).await {
                 Ok(answer) => reply.send(answer),
                 Err(reason) => {
                     mesh.penalise(peer, "malformed_request");

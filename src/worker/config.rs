@@ -117,6 +117,8 @@ pub struct Network {
     pub coordinators: Vec<String>,
     /// Empty: none.
     pub invitation: String,
+    /// Empty: none.
+    pub secret_file: PathBuf,
 }
 
 /// For 0 and missing values, the machine's properties are detected.
@@ -350,11 +352,6 @@ pub struct Layered {
     base: String,
 }
 
-/// The example, except that hourly prices from the environment mean what they have meant in every release.
-fn without_a_file() -> String {
-    EXAMPLE.replace("\ncharge_time_used = true\n", "\ncharge_time_used = false\n")
-}
-
 impl Layered {
     /// Merges the file or the example, the environment and the flags.
     ///
@@ -367,7 +364,7 @@ impl Layered {
         flags: Vec<Flag>,
     ) -> Result<Self, Error> {
         let (base, bytes) = match path {
-            None => ("built-in example".to_owned(), without_a_file().into_bytes()),
+            None => ("built-in example".to_owned(), EXAMPLE.as_bytes().to_vec()),
             Some(path) => {
                 let bytes = operator_files::read(path);
                 let bytes = bytes.map_err(|source| Error::Read { path: path.to_owned(), source })?;

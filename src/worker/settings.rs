@@ -185,8 +185,12 @@ fn network(layered: &Layered) -> Result<String, config::Error> {
 }
 
 fn invitation(layered: &Layered) -> Result<Option<WorkerInvitation>, config::Error> {
-    let text = Some(bare(&layered.file.network.invitation)).filter(|text| !text.is_empty());
-    text.map(str::parse).transpose().map_err(|problem: &str| layered.refuse("network.invitation", problem))
+    let network = &layered.file.network;
+    match bare(&network.invitation) {
+        "" => operator_files::read_worker_secret(&network.secret_file)
+            .map_err(|error| layered.refuse("network.secret_file", error.to_string())),
+        text => text.parse().map(Some).map_err(|problem: &str| layered.refuse("network.invitation", problem)),
+    }
 }
 
 /// Applies the coordinators' rule for job types: jobs of other types cannot be submitted.

@@ -73,6 +73,18 @@ pub(super) async fn redeem(
     reply
 }
 
+/// Admits a worker that has shown the secret which it shares with the nodes.
+pub(super) async fn admit(client: &consensus::Handle, worker: WorkerId) -> proto::WorkerReply {
+    if let Err(error) = client.wait_linearizable(COMMIT_LIMIT).await {
+        return undecided(&error);
+    }
+    if client.read(|state| state.access().admits(worker)) {
+        return answer(&Ok(Applied::Unchanged));
+    }
+    info!(%worker, "admitting a worker by the shared secret");
+    submit(client, vec![Command::Access(AccessCommand::AdmitWorker { worker })], COMMIT_LIMIT).await
+}
+
 /// The reply to an invitation that needs no log entry. A person's ticket is used in an open cluster too, so that it
 /// admits no second worker.
 fn reply_without_change(state: &State, worker: WorkerId, invitation: WorkerInvitation) -> Option<Reply> {

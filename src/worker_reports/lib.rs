@@ -57,6 +57,13 @@ const MALFORMED: &str = "malformed request";
 /// An offence, as a label of `ciro_mesh_offences_total`.
 const REPORT_OF_OTHER_WORKERS_RUN: &str = "anothers_run";
 
+/// What a node needs beside its state to answer workers.
+pub struct Reception {
+    pub inquiries: Inquiries,
+    /// It admits every worker that shows it.
+    pub shared_invitation: Option<ciro_domain::access::WorkerInvitation>,
+}
+
 /// Answers one request of a worker. `blame` is called for each offence.
 ///
 /// # Errors
@@ -64,7 +71,7 @@ const REPORT_OF_OTHER_WORKERS_RUN: &str = "anothers_run";
 /// Describes a malformed request, which also counts as an offence.
 pub async fn serve(
     client: &consensus::Handle,
-    inquiries: &Inquiries,
+    reception: &Reception,
     worker: WorkerId,
     body: Bytes,
     coordinators: impl FnOnce() -> Vec<String>,
@@ -78,7 +85,7 @@ pub async fn serve(
     let is_crowd = || client.read(|state| state.is_crowd() && refuse_unregistered(state, worker, 0).is_none());
     let reply = match request.body.ok_or(MALFORMED)? {
         _ if let Some(inquiry) = &request.inquiry => {
-            let standing = inquiries.answer(client, worker, inquiry).await;
+            let standing = reception.inquiries.answer(client, worker, inquiry).await;
             proto::WorkerReply { standing: Some(standing), ..Default::default() }
         }
         _ if !request.heartbeat.is_empty() => {
@@ -103,7 +110,11 @@ pub async fn serve(
         },
         Body::Redeem(redeem) => {
             let invitation = admission::parse_invitation(&redeem.invitation).ok_or(MALFORMED)?;
-            admission::redeem(client, worker, invitation, blame).await
+            // The digests are compared, so the time of the comparison tells nothing of the secret.
+            match reception.shared_invitation.is_some_and(|shared| shared.id() == invitation.id()) {
+                true => admission::admit(client, worker).await,
+                false => admission::redeem(client, worker, invitation, blame).await,
+            }
         }
         Body::Leave(proto::Leave {}) => match client.read(|state| refuse_unregistered(state, worker, 1)) {
             Some(reply) => reply,

@@ -111,17 +111,36 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shared_secret_admits_every_worker_that_has_it_and_no_other() {
+    let directory = TempDir::new().unwrap();
+    let secret = |name: &str| {
+        let path = directory.path().join(name);
+        fs::write(&path, format!("the secret of the {name} workers\r\n")).unwrap();
+        path.display().to_string()
+    };
+    let (own, other) = (secret("own"), secret("other"));
+    let settings = [("CIRO__CLUSTER__CLOSED", "true"), ("CIRO__CLUSTER__WORKER_SECRET_FILE", own.as_str())];
+    let mut cluster = Cluster::start_with(1, 0, &settings).await;
+    let config = |file: &str| format!("[jobs.work]\ncommand = ['cat']\n[network]\nsecret_file = '{file}'\n");
+    let stranger = cluster.add_worker_with(&config(&other));
+    cluster.strangers(2, &config(&own)).await;
+    let is_refused = |status: &Value| status["causes"].to_string().contains("not_admitted");
+    cluster.until_status(stranger, "the worker with another secret is refused", is_refused).await;
+    assert_eq!(cluster.read("/workers").await["workers"].as_array().unwrap().len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_others() {
     let cluster = Cluster::closed(1).await;
     cluster.administer(&["balance", "unit", "EUR", "--decimals", "2"]);
-    let (ana, first) = (Person::new(), cluster.invite_person(&["ana"]));
+    let (ana, first) = (Person::new(), cluster.invite_person(&["ana", "--free"]));
     said(&mut ana.owner(&["join", &first, "--run", "sha256", "--yes", "--per-cpu-hour", "2EUR"]), 0);
     // A worker declares prices in a currency a moment after it has joined, because it must learn the decimals.
     // Only an unused invitation shows prices, so each try is another person's.
     let mut tries = 0;
     until(secs(60), "a later owner sees the price of the first", async || {
         tries += 1;
-        let (ben, line) = (Person::new(), cluster.invite_person(&[&format!("ben{tries}")]));
+        let (ben, line) = (Person::new(), cluster.invite_person(&[&format!("ben{tries}"), "--free"]));
         let joined = said(&mut ben.owner(&["join", &line, "--run", "sha256", "--yes"]), 0);
         joined.contains("Other workers ask 2.00 EUR").then_some(())
     })
@@ -132,9 +151,11 @@ async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_othe
 async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_worker_unawares() {
     let (cluster, ana) = (Cluster::closed(1).await, Person::new());
     cluster.administer(&["balance", "unit", "EUR", "--decimals", "2"]);
-    let line = cluster.invite_person(&["ana"]);
+    let line = cluster.invite_person(&["ana", "--free"]);
     let join = |more: &[&str]| ana.owner(&[&["join", &line, "--run", "sha256", "--yes"], more].concat());
     assert_refused(&mut join(&["--only-settled", "yes"]), 2, "does not pay on chain");
+    assert_refused(&mut join(&["--per-cpu-hour", "2"]), 2, "write 2EUR");
+    assert_refused(&mut join(&["--per-gpu-hour", "2EUR"]), 2, "--per-cpu-hour: a price for GPUs needs one for CPUs");
     assert!(ana.has_no_worker_and_no_login());
     said(&mut join(&["--per-cpu-hour", "2EUR"]), 0);
 

@@ -187,8 +187,8 @@ class World:
         return self.processes[-1]
 
     def node(self, n, peers, *settings, env={}):
-        """A production node as in "Three servers" of the guide, but its API needs no token."""
-        base = ['environment=production', 'cluster.tokens=optional', 'logging.level=info',
+        """A production node as in "Three servers" of the guide, but it needs no token and no invitation."""
+        base = ['environment=production', 'cluster.tokens=optional', 'cluster.closed=false', 'logging.level=info',
                 f'node.data_dir={self.dir}/node-{n}']
         if len(peers) > 1:
             base += ['cluster.peers=' + ','.join(map(self.address, peers)), f'cluster.expect={len(peers)}']

@@ -7,13 +7,13 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# A Secret with the key cluster.secret. Empty: Helm makes one at the installation, and keeps it.
+# A Secret with the keys cluster.secret and worker.secret. Empty: Helm makes one at the installation, and keeps it.
 # Set it if you apply the output of `helm template`, which would have another secret every time.
 existingSecret: ""
 
 clusterDomain: cluster.local
 
-# Lets only the pods of this release reach the mesh port. Everybody who reaches it can become a worker.
+# Lets only the pods of this release reach the mesh port.
 networkPolicy: true
 
 # One certificate for the service of the API, which clients can check. Without it each node shows its own.

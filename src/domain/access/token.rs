@@ -155,6 +155,11 @@ impl FromStr for TokenSecret {
 pub struct WorkerInvitation(pub [u8; 32]);
 
 impl WorkerInvitation {
+    /// The invitation that nodes and workers derive from a secret which they share. It is in no state, and is not used up.
+    pub fn of_shared_secret(secret: &str) -> Self {
+        Self(Digest::of(&[b"ciro-worker-secret-v1\0", secret.as_bytes()].concat()).0)
+    }
+
     /// The digest by which the state knows the invitation.
     pub fn id(&self) -> Digest {
         Digest::of(&[b"ciro-worker-invitation-v1\0".as_slice(), &self.0].concat())

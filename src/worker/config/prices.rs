@@ -32,7 +32,7 @@ impl Default for Prices {
             per_gpu_hour: Amount::default(),
             per_cpu_hour: Amount::default(),
             per_memory_gb_hour: Amount::default(),
-            charge_time_used: false,
+            charge_time_used: true,
             per_second: Amount::default(),
             per_gb: Amount::default(),
             least: Amount::default(),

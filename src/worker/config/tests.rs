@@ -30,10 +30,10 @@ fn without_a_file_the_example_is_used() {
 }
 
 #[test]
-fn only_a_file_made_from_the_example_charges_the_time_used() {
+fn the_time_used_is_charged_by_default() {
     assert!(read(EXAMPLE, &[], vec![]).unwrap().price.charge_time_used);
-    assert!(!read("", &[], vec![]).unwrap().price.charge_time_used);
-    assert!(!Layered::read(None, [], vec![]).unwrap().file.price.charge_time_used);
+    assert!(read("", &[], vec![]).unwrap().price.charge_time_used);
+    assert!(Layered::read(None, [], vec![]).unwrap().file.price.charge_time_used);
 }
 
 #[test]

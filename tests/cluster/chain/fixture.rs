@@ -119,6 +119,7 @@ impl<'a> Fixture<'a> {
             ("IDLE_POLL_SECS", "1".to_owned()),
             ("MAX_BLOCK_AGE_SECS", if self.devnet.has_timed_blocks() { "300" } else { "0" }.to_owned()),
             ("REQUEST_TIMEOUT_MS", "3000".to_owned()),
+            ("ACCEPT_CONTRACT_JOBS", "true".to_owned()),
             ("FOLLOW_FROM_BLOCK", self.first_block.to_string()),
         ];
         pairs.map(|(name, value)| (format!("CIRO__BLOCKCHAIN__{name}"), value)).to_vec()

@@ -21,7 +21,7 @@ async fn a_completed_job_pays_its_time_unless_the_worker_has_an_earlier_configur
     let mut cluster = Cluster::start(1, 0).await;
     let config = by_the_hour(1, "sleep 0.2");
     let new = cluster.trusted(1, &config).await;
-    let earlier = cluster.trusted(1, &config.replace("charge_time_used = true", "")).await;
+    let earlier = cluster.trusted(1, &config.replace("charge_time_used = true", "charge_time_used = false")).await;
     let only = |workers| json!({"requirements": {"workers": {"only": workers}}});
 
     let job = cluster.run_batch("new", 1, only(&new)).await.remove(0);

@@ -92,6 +92,7 @@ env:
 - {name: CIRO__CLUSTER__PEERS, value: "{{ include "ciro.mesh" . }}"}
 - {name: CIRO__CLUSTER__EXPECT, valueFrom: {configMapKeyRef: {name: {{ .Release.Name }}-config, key: expect}}}
 - {name: CIRO__CLUSTER__SECRET_FILE, value: /app/secret/cluster.secret}
+- {name: CIRO__CLUSTER__WORKER_SECRET_FILE, value: /app/secret/worker.secret}
 {{- if (.Values.tls).enabled }}
 - {name: CIRO__API__TLS_CERTIFICATE_FILE, value: /app/tls/tls.crt}
 - {name: CIRO__API__TLS_KEY_FILE, value: /app/tls/tls.key}
@@ -101,4 +102,5 @@ env:
 {{- define "ciro.workerEnv" -}}
 - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
 - {name: CIRO_WORKER__NETWORK__COORDINATORS, value: "{{ include "ciro.mesh" . }}"}
+- {name: CIRO_WORKER__NETWORK__SECRET_FILE, value: /app/secret/worker.secret}
 {{- end }}

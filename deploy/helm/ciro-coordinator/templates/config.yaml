@@ -18,4 +18,5 @@ metadata:
   name: {{ $name }}
 data:
   cluster.secret: {{ lookup "v1" "Secret" .Release.Namespace $name | dig "data" "cluster.secret" (randAlphaNum 48 | b64enc) }}
+  worker.secret: {{ lookup "v1" "Secret" .Release.Namespace $name | dig "data" "worker.secret" (randAlphaNum 48 | b64enc) }}
 {{- end }}

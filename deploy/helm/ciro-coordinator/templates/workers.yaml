@@ -46,6 +46,7 @@ spec:
             - {name: data, mountPath: /var/lib/ciro-worker}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /app/config, readOnly: true}
+            - {name: secret, mountPath: /app/secret, readOnly: true}
             {{- with $worker.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -61,3 +62,10 @@ spec:
           configMap:
             name: {{ .Release.Name }}-config
             items: [{key: worker.toml, path: worker.toml}]
+        # Without the nodes' own secret, with which a job could join as a node.
+        - name: secret
+          secret:
+            secretName: {{ .Values.existingSecret | default (printf "%s-secret" .Release.Name) }}
+            items: [{key: worker.secret, path: worker.secret}]
+            defaultMode: 288
+            optional: true
