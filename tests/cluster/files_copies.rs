@@ -118,7 +118,7 @@ async fn lost_files_that_are_put_back_on_one_node_are_copied_before_that_node_is
     let mut cluster = Cluster::start(3, 0).await;
     let file = stored_on_all(&cluster, 3 * BLOCK).await;
     let (backup, old) = (cluster.file("backup", b""), cluster.nodes[0].dir.join("data/files"));
-    cluster.cli(0, &["cluster", "backup", &backup]);
+    cluster.cli(0, &["cluster", "backup", "--without-files", &backup]);
     assert!(restore(&mut cluster, &backup).contains("lacks the bytes of 1 stored files (1 MiB)"));
     for node in 0..3 {
         until_health(&cluster, node, "degraded", "1 file is lost").await;
@@ -146,7 +146,7 @@ async fn a_backup_with_files_restores_them_but_no_secret() {
     let job = json!({"type": "nobody", "payload": "", "secrets": {"TOKEN": "hunter2-of-a-waiting-job"}});
     let id = cluster.client.accepted(0, "secret", &job).await.body["id"].as_str().unwrap().to_owned();
     let backup = cluster.file("backup", b"");
-    let shown = cluster.cli(1, &["cluster", "backup", "--with-files", &backup, "--json"]);
+    let shown = cluster.cli(1, &["cluster", "backup", &backup, "--json"]);
     let included = json!({"included": {"files": 2, "bytes": 3 * BLOCK + 5}, "lacking": {"files": 0, "bytes": 0}});
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["files"], included);
     assert!(!fs::read(&backup).unwrap().windows(7).any(|bytes| bytes == b"hunter2"));

@@ -22,6 +22,10 @@ use crate::terminal::output::say;
 /// Time without data after which the backup is aborted.
 const IDLE: Duration = Duration::from_secs(60);
 
+/// After each such part of a backup, its disk must still have [`FREE_MIN_BYTES`].
+const ROOM_CHECK_BYTES: u64 = 256 << 20;
+const FREE_MIN_BYTES: u64 = 1 << 30;
+
 #[derive(Debug, clap::Args)]
 pub struct TakeArgs {
     /// The file to write. It gets this name only after it is complete, checked and synced; - is standard output
@@ -29,9 +33,12 @@ pub struct TakeArgs {
     /// stale: the node's current state; linearizable: including every write that was acknowledged before
     #[arg(long, value_name = "HOW", default_value = "linearizable", value_parser = ["stale", "linearizable"])]
     consistency: String,
-    /// Add the bytes of the files that the nodes store. Secrets and files in a bucket are never added
+    /// Add the bytes of the files that the nodes store, as by default. Secrets and files in a bucket are never added
     #[arg(long)]
     with_files: bool,
+    /// Only list the stored files. A restore then needs the directory `files` of an old node
+    #[arg(long, conflicts_with = "with_files")]
+    without_files: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -51,9 +58,9 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
     let backup = open(&file)?;
     file.publish().map_err(|error| cannot("write", &file.name, &error))?;
     let (_, lacking) = backup.files_included_and_lacking();
-    if lacking.files > 0 {
-        let why = if args.with_files { "they are lost, or were removed meanwhile" } else { "--with-files adds them" };
-        say(&format!("warning: the backup lacks the bytes of {}: {why}", files_and_size(lacking)));
+    if lacking.files > 0 && !args.without_files {
+        let lacking = files_and_size(lacking);
+        say(&format!("warning: the backup lacks the bytes of {lacking}: they are lost, or were removed meanwhile"));
     }
     if is_stream(&file.name) {
         // The summary must not get into the backup's stream.
@@ -64,7 +71,7 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
 }
 
 async fn fetch(client: &Client, args: &TakeArgs, part: &Path) -> Result<(), Failure> {
-    let files = if args.with_files { "&with_files=true" } else { "" };
+    let files = if args.without_files { "" } else { "&with_files=true" };
     let mut response = client.open(&format!("/cluster/backup?consistency={}{files}", args.consistency), &[]).await?;
     // Only the owner may read the file, because it contains all jobs.
     let file = tokio::fs::File::options().write(true).create_new(true).mode(0o600).open(part).await;
@@ -79,6 +86,9 @@ async fn fetch(client: &Client, args: &TakeArgs, part: &Path) -> Result<(), Fail
         match tokio::time::timeout(IDLE, response.chunk()).await {
             Ok(Ok(Some(chunk))) => {
                 file.write_all(&chunk).await.map_err(|error| cannot("write", part, &error))?;
+                if (bytes + chunk.len() as u64) / ROOM_CHECK_BYTES > bytes / ROOM_CHECK_BYTES {
+                    ensure_room(part)?;
+                }
                 bytes += chunk.len() as u64;
                 bar.set_message(format!("taking the backup: {:.1} MiB", bytes as f64 / f64::from(1 << 20)));
             }
@@ -89,6 +99,17 @@ async fn fetch(client: &Client, args: &TakeArgs, part: &Path) -> Result<(), Fail
     }
     bar.finish_and_clear();
     file.sync_all().await.map_err(|error| cannot("write", part, &error))
+}
+
+/// The disk may be that of a node, which stops taking jobs when it is full.
+fn ensure_room(part: &Path) -> Result<(), Failure> {
+    match ciro_blobs::disk::space(part) {
+        Ok(space) if space.free_bytes < FREE_MIN_BYTES => {
+            Err(Failure::new(Kind::Failed, format!("the backup would fill the disk of {}", part.display()))
+                .hint("name a file on a larger disk, or add --without-files"))
+        }
+        _ => Ok(()),
+    }
 }
 
 pub fn inspect(args: &InspectArgs, remote: &Remote) -> Result<(), Failure> {
