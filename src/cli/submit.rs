@@ -414,7 +414,7 @@ pub(super) async fn one(
     if wants_directory && spec.contains_key("image") {
         spec.insert("outputs".to_owned(), true.into());
     } else if let Some(kind) = spec.get("type").and_then(Value::as_str).filter(|_| wants_directory) {
-        crate::jobs::returned_files::warn_if_dropped(kind, client).await;
+        crate::jobs::returned_files::ensure_returned(kind, client).await?;
     }
     let sources = args.inputs(&mut spec, client).await?;
     let several = Failure::usage(format!("there are {} inputs, and this command runs one job", sources.len()))
