@@ -121,7 +121,8 @@ impl<'a> Encoder<'a> {
     fn add_bill(&mut self) {
         self.add_as("price", "::numeric", |row| row.price().map(|price| price.to_string()));
         self.add_as("shares", "::jsonb", Row::shares);
-        self.add("paid_by", Type::TEXT_ARRAY, |row| row.paid_by.as_deref());
+        self.add("paid_by", Type::TEXT_ARRAY, Row::paid_by);
+        self.add("submitted_by", Type::TEXT_ARRAY, |row| row.submitted_by.as_deref());
         self.add("used_ms", Type::INT8_ARRAY, |row| row.job.bill()?.used_ms().map(bigint));
     }
 

@@ -12,7 +12,9 @@ use tokio_postgres::types::Type;
 use super::connection::{Connection, Parameter, bigint, get, get_count, get_time, time, timestamp};
 use super::error::Error;
 
-const INSERT: &str = "insert into ciro.hourly (kind, hour, name, completed, failed, cancelled, awarded, wait_ms, run_ms, run_ms_max, price)";
+const INSERT: &str =
+    "insert into ciro.hourly (kind, hour, name, completed, failed, cancelled, awarded, wait_ms, run_ms, run_ms_max,
+    price, from_balances)";
 
 /// The values of the columns from `completed` to `run_ms_max`.
 const COUNTS: &str = "count(*) filter (where state = 'completed'), count(*) filter (where state = 'failed'),
@@ -44,6 +46,8 @@ pub struct Count {
     pub run_ms_max: Option<i64>,
     /// A decimal number.
     pub price: String,
+    /// `None` if an older release has counted one of the hours.
+    pub from_balances: Option<String>,
 }
 
 impl Connection {
@@ -64,17 +68,19 @@ impl Connection {
              {INSERT}
              select case 0 when grouping(type) then 'type' when grouping(billed) then 'client'
                            when grouping(error_code) then 'error' when grouping(failure) then 'failure' else 'all' end,
-                    {hour}, coalesce(type, billed, error_code, failure, ''), {COUNTS}, coalesce(sum(price), 0)
+                    {hour}, coalesce(type, billed, error_code, failure, ''), {COUNTS}, coalesce(sum(price), 0),
+                    coalesce(sum(price) filter (where paid_by is not null), 0)
              from ciro.job_ends, lateral (
                  select case state when 'failed' then concat_ws(' ', type || ':', error_code, exit_code) end,
-                        coalesce(paid_by, client)
+                        coalesce(submitted_by, paid_by, client)
              ) as named (failure, billed)
              where {in_hour}
              group by grouping sets ((), (type), (billed), (error_code), (failure))
              having count(*) > 0;
              {INSERT}
              select 'worker', {hour}, coalesce(share.key, worker_id, ''), {COUNTS},
-                    coalesce(sum(coalesce(share.value::numeric, price)), 0)
+                    coalesce(sum(coalesce(share.value::numeric, price)), 0),
+                    coalesce(sum(coalesce(share.value::numeric, price)) filter (where paid_by is not null), 0)
              from ciro.job_ends left join lateral jsonb_each_text(shares) as share on true
              where {in_hour}
              group by 3;
@@ -100,7 +106,8 @@ impl Connection {
                 sum(failed)::bigint as failed, sum(cancelled)::bigint as cancelled,
                 (sum(wait_ms) / nullif(sum(awarded), 0))::bigint as wait_ms_mean,
                 (sum(run_ms) / nullif(sum(awarded), 0))::bigint as run_ms_mean,
-                max(run_ms_max) filter (where awarded > 0) as run_ms_max, sum(price)::text as price
+                max(run_ms_max) filter (where awarded > 0) as run_ms_max, sum(price)::text as price,
+                case when every(from_balances is not null) then sum(from_balances)::text end as from_balances
             from ciro.hourly
             where kind = $1 and ($2 is null or name = $2) and hour >= date_trunc('hour', $4, 'UTC') and hour < $5
                 and (kind not in ('error', 'failure') or name <> '')
@@ -124,6 +131,7 @@ impl Connection {
                 run_ms_mean: get(row, "run_ms_mean")?,
                 run_ms_max: get(row, "run_ms_max")?,
                 price: get(row, "price")?,
+                from_balances: get(row, "from_balances")?,
             })
         };
         self.query(sql, &parameters).await?.iter().map(count).collect()

@@ -30,7 +30,7 @@ pub struct Row {
     pub job: Arc<Job>,
     pub(super) client: Option<String>,
     /// A client chooses its `client_address`, but not this name.
-    pub(super) paid_by: Option<String>,
+    pub(super) submitted_by: Option<String>,
     pub(super) attempt: Option<AttemptTimes>,
     pub(super) steps: Option<String>,
     pub(super) tags: Option<String>,
@@ -51,7 +51,7 @@ impl Row {
         let error = job.error.as_ref().filter(|_| include.error_text && job.state != JobState::Completed);
         Self {
             client: named.or_else(|| owner(job.source)),
-            paid_by: job.spec.prepaid_by().and_then(|_| token_client.map(str::to_owned).or_else(|| owner(job.source))),
+            submitted_by: token_client.map(str::to_owned).or_else(|| owner(job.source)),
             attempt: job.deciding_attempt(),
             steps: steps(&job),
             tags: array(&job.spec.tags),
@@ -79,6 +79,11 @@ impl Row {
         self.job.bill().map(|bill| bill.total())
     }
 
+    /// The client whose balance pays.
+    pub(super) fn paid_by(&self) -> Option<&str> {
+        self.job.spec.prepaid_by().and(self.submitted_by.as_deref())
+    }
+
     /// Each worker's amount as a JSON object, if several are paid.
     pub(super) fn shares(&self) -> Option<String> {
         let shares = self.job.bill()?.shares();
@@ -97,7 +102,7 @@ impl Row {
     pub fn remove_texts(&mut self) {
         (self.tags, self.error_text, self.input_uri) = (None, None, None);
         self.client = self.client.take().filter(|client| client.is_ascii());
-        self.paid_by = self.paid_by.take().filter(|client| client.is_ascii());
+        self.submitted_by = self.submitted_by.take().filter(|client| client.is_ascii());
     }
 
     /// The rows of the job's earlier ends, one for each millisecond.
@@ -106,7 +111,7 @@ impl Row {
             let archived = Archived { job: Arc::new(job), payload: None, output: None, settlement: None };
             Self {
                 client: self.client.clone(),
-                paid_by: self.paid_by.clone(),
+                submitted_by: self.submitted_by.clone(),
                 tags: self.tags.clone(),
                 ..Self::of(archived, None, Include::default())
             }

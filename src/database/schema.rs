@@ -15,6 +15,7 @@ const MIGRATIONS: &[(&str, i32)] = &[
     (include_str!("migrations/003.sql"), 1),
     (include_str!("migrations/004.sql"), 1),
     (include_str!("migrations/005.sql"), 1),
+    (include_str!("migrations/006.sql"), 1),
 ];
 
 const MIGRATIONS_TABLE: &str = "\

@@ -1,9 +1,9 @@
 //! `GET /history/stats`: how many jobs ended, how long they took, and what they cost.
 
 use ciro_database::{Count, CountQuery};
-use ciro_domain::Timestamp;
 use ciro_domain::access::Right;
 use ciro_domain::state::ends::EndKey;
+use ciro_domain::{State, Timestamp, WorkerId};
 use ciro_submission::address;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -49,6 +49,8 @@ struct CountBody {
     at: Option<String>,
     /// Null without `by`, and for jobs without a client or worker.
     name: Option<String>,
+    /// By worker: its name, while it is registered.
+    worker_name: Option<String>,
     completed: u64,
     failed: u64,
     cancelled: u64,
@@ -58,6 +60,8 @@ struct CountBody {
     run_ms_max: Option<i64>,
     /// Owed to workers, in the smallest unit of the token.
     price: String,
+    /// The part of `price` that balances have paid. Null if release 0.7.0 or older has counted one of the hours.
+    from_balances: Option<String>,
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
@@ -75,11 +79,24 @@ async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let complete_until = json_format::time(connection.counted_until().await?);
     let counts = connection.counts(&query).await?;
     let truncated = counts.len() > ROWS_MAX;
-    respond::json(&StatsBody { rows: counts.into_iter().take(ROWS_MAX).map(body).collect(), truncated, complete_until })
+    let view = api.client().view();
+    let rows = counts.into_iter().take(ROWS_MAX).map(|count| body(count, kind, &view)).collect();
+    respond::json(&StatsBody { rows, truncated, complete_until })
 }
 
-fn body(count: Count) -> CountBody {
-    let Count { at, name, completed, failed, cancelled, wait_ms_mean, run_ms_mean, run_ms_max, price } = count;
-    let (at, name) = (at.map(json_format::time), Some(name).filter(|name| !name.is_empty()));
-    CountBody { at, name, completed, failed, cancelled, wait_ms_mean, run_ms_mean, run_ms_max, price }
+fn body(count: Count, kind: &str, state: &State) -> CountBody {
+    let worker = count.name.parse::<WorkerId>().ok().filter(|_| kind == "worker").and_then(|id| state.worker(id));
+    CountBody {
+        at: count.at.map(json_format::time),
+        name: Some(count.name).filter(|name| !name.is_empty()),
+        worker_name: worker.and_then(|worker| worker.capabilities.name()).map(str::to_owned),
+        completed: count.completed,
+        failed: count.failed,
+        cancelled: count.cancelled,
+        wait_ms_mean: count.wait_ms_mean,
+        run_ms_mean: count.run_ms_mean,
+        run_ms_max: count.run_ms_max,
+        price: count.price,
+        from_balances: count.from_balances,
+    }
 }

@@ -112,7 +112,12 @@ async fn stats(args: &StatsArgs, remote: &Remote) -> Result<(), Failure> {
     };
     rows.iter_mut().for_each(|row| row["step"] = json!(row["at"].as_str().and_then(|at| at.get(..length))));
     let keys = [args.step.as_deref().map(|step| (step, "step")), args.by.as_deref().map(|by| (by, "name"))];
-    output::list(&rows, &keys.into_iter().flatten().chain(COUNTS.iter().copied()).collect::<Vec<_>>())?;
+    let has_names = rows.iter().any(|row| row["worker_name"].is_string());
+    let has_payments = rows.iter().any(|row| row["from_balances"].as_str().is_some_and(|paid| paid != "0"));
+    let mut columns: Vec<_> = keys.into_iter().flatten().chain(COUNTS.iter().copied()).collect();
+    columns.extend(has_payments.then_some(("from balances", "from_balances")));
+    columns.extend(has_names.then_some(("name", "worker_name")));
+    output::list(&rows, &columns)?;
     if answer["truncated"] == true {
         say(&format!("only the first {} rows are shown: use a larger --step, --name, or less time", rows.len()));
     }

@@ -8,8 +8,9 @@ use ciro_domain::money::currency::{self, Currency};
 use serde_json::Value;
 
 /// The names of the fields of jobs, bids, payments and statistics that are in the payment token.
-const FIELDS: [&str; 25] = [
+const FIELDS: [&str; 26] = [
     "price",
+    "from_balances",
     "hourly_part",
     "input_price",
     "output_price",
