@@ -5,14 +5,16 @@
 
 use ciro_base::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
 use ciro_chain::State;
+use ciro_domain::Price;
 use ciro_domain::basics::felt::U256;
 use ciro_domain::basics::plural::{counted, counted_as};
 use ciro_domain::journal::sink_backlog::NEAR_PERCENT;
 use ciro_domain::money::chain::SettlementTarget;
+use ciro_domain::money::currency::{self, Currency};
 use ciro_domain::state::LIMITS;
 
 use super::summary::Summary;
-use super::{amount, chain_name, vault};
+use super::{chain_name, vault};
 use crate::json_format;
 
 pub type Alarm = SystemAlarm<Summary>;
@@ -92,16 +94,26 @@ pub fn shown(target: &SettlementTarget) -> String {
     format!("contract {} by account {} on {}", target.contract, target.account, chain_name(target.chain_id))
 }
 
+fn fee(amount: u128) -> String {
+    currency::show(Price(amount), Some(&Currency::strk()))
+}
+
+/// Only an allowance without a limit is above the range of prices.
+fn payment_amount(summary: &Summary, amount: U256) -> String {
+    if amount.high > 0 { "unlimited".to_owned() } else { summary.show(Price(amount.low)) }
+}
+
 fn balance_low(summary: &Summary) -> Option<String> {
     let own = summary.own.as_ref()?;
     let account = own.view.account.as_ref()?;
     let least = own.options.max_fee.unwrap_or(1);
     (account.balance < U256 { high: 0, low: least }).then(|| {
         format!(
-            "account {} has only {} of the fee token, and a transaction can cost up to {least}. Fund the account \
+            "account {} has only {} for fees, and a transaction can cost up to {}. Fund the account \
              (`ciro-coordinator blockchain account fund-hint`), or settlement will stop",
             account.address,
-            amount(account.balance)
+            fee(account.balance.low),
+            fee(least)
         )
     })
 }
@@ -111,10 +123,11 @@ fn balance_low(summary: &Summary) -> Option<String> {
 fn escrow_low(summary: &Summary) -> Option<String> {
     let own = summary.own.as_ref()?;
     let account = own.view.account.as_ref()?;
+    let amount = |amount| payment_amount(summary, amount);
     if summary.escrow_low > 0 {
         let payment = account.payment.map_or_else(String::new, |payment| {
             let (balance, allowance) = (amount(payment.balance), amount(payment.allowance));
-            format!(": its balance is {balance} of the payment token, and the contract's allowance is {allowance}")
+            format!(": its balance is {balance}, and the contract's allowance is {allowance}")
         });
         return Some(format!(
             "{} more escrow than account {} can pay{payment}. Send it payment tokens, or approve a higher \
@@ -130,7 +143,7 @@ fn escrow_low(summary: &Summary) -> Option<String> {
     let least = least.max(usual);
     (payment.balance < least || payment.allowance < least).then(|| {
         format!(
-            "account {} has {} of the payment token, and the contract's allowance is {}, but a job needs {} or more. \
+            "account {} has {} for payments, and the contract's allowance is {}, but a job needs {} or more. \
              Send it payment tokens, or approve a higher allowance. Jobs that are charged to their clients continue",
             account.address,
             amount(payment.balance),
@@ -143,6 +156,7 @@ fn escrow_low(summary: &Summary) -> Option<String> {
 fn spend_limit(summary: &Summary) -> Option<String> {
     let (spent, most) = (summary.spent_this_hour, summary.own.as_ref()?.options.max_spend_per_hour?);
     (spent >= most).then(|| {
+        let [spent, most] = [spent, most].map(fee);
         format!(
             "{spent} of {most} were spent on fees in this clock hour. No transaction is sent before the next hour, unless \
              you raise blockchain.max_spend_per_hour"

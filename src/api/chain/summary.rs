@@ -12,6 +12,7 @@ use ciro_chain as chain;
 use ciro_domain::journal::Sink;
 use ciro_domain::journal::sink_backlog::Backlog;
 use ciro_domain::money::chain::{ESCROW_LOW, ParkedStage, SettlementTarget, Totals};
+use ciro_domain::money::currency::{self, Currency};
 use ciro_domain::money::vault::{Figures, Standstill, Terms, VaultId};
 use ciro_domain::{JobState, Price, State, Timestamp};
 
@@ -114,6 +115,8 @@ pub struct Summary {
     /// The next block whose events are read.
     pub next_block: Option<u64>,
     pub vault: VaultSummary,
+    /// The payment token.
+    pub currency: Option<Currency>,
     pub applied_index: u64,
 }
 
@@ -148,8 +151,14 @@ impl Summary {
             lost: cursor.map_or(0, |cursor| journal.count_between(cursor, dropped)),
             next_block: ledger.next_block(),
             vault: VaultSummary::of(state, now.max(state.now())),
+            currency: state.currency().cloned(),
             applied_index: state.applied(),
         }
+    }
+
+    /// An amount of the payment token, for people.
+    pub fn show(&self, amount: Price) -> String {
+        currency::show(amount, self.currency.as_ref())
     }
 
     /// connected, connecting, down, paused or disabled.

@@ -114,7 +114,7 @@ pub fn other_vault(summary: &Summary) -> Option<String> {
              give up that amount and all balances with `ciro-coordinator blockchain reset`",
             shown(own.vault()),
             shown(*wanted),
-            figures.owed
+            summary.show(figures.owed)
         )
     })
 }
@@ -130,13 +130,14 @@ pub fn standstill(summary: &Summary) -> Option<String> {
 
 pub fn shortfall(summary: &Summary) -> Option<String> {
     let VaultSummary { figures, debtors, .. } = &summary.vault;
-    let debts: Vec<_> = debtors.iter().map(|(client, missing)| format!("{client} lacks {missing}")).collect();
+    let debts: Vec<_> =
+        debtors.iter().map(|(client, missing)| format!("{client} lacks {}", summary.show(*missing))).collect();
     let cause = match debts.is_empty() {
         true => "The vault has made payouts that this cluster did not order: its key may be stolen".to_owned(),
         false => format!("Spent deposits are gone: {}. A deposit for such a client covers it", debts.join(", ")),
     };
     (figures.missing.0 > 0)
-        .then(|| format!("workers are owed {} more than the vault can pay. {cause}", figures.missing))
+        .then(|| format!("workers are owed {} more than the vault can pay. {cause}", summary.show(figures.missing)))
 }
 
 pub fn stuck(summary: &Summary) -> Option<String> {
@@ -145,7 +146,7 @@ pub fn stuck(summary: &Summary) -> Option<String> {
         "the vault's charges or payouts have waited since {}, and {} is due. The leader's other alarms give the cause. \
          If the token refuses an address forever, run `ciro-coordinator blockchain write-off ADDRESS`",
         json_format::time(since),
-        summary.vault.figures.due
+        summary.show(summary.vault.figures.due)
     ))
 }
 
