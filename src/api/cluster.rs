@@ -118,6 +118,9 @@ async fn transfer(api: Api, request: Request) -> Result<Response, Problem> {
         let problem = Problem::new(Code::Conflict, "there is no other voter that could take over leadership");
         return Err(problem.hint("GET /cluster lists the members."));
     }
+    if let Some(to) = to {
+        ensure_room(&api, to).await?;
+    }
     api.note("leadership_transfer", to.map_or_else(String::new, |to| to.to_string())).await?;
     let moved = api.client().transfer_leadership(to, api.limits().write_deadline).await;
     let leader = moved.map_err(|error| match error {
@@ -128,6 +131,17 @@ async fn transfer(api: Api, request: Request) -> Result<Response, Problem> {
         error => error.into(),
     })?;
     respond::json(&Transferred { leader_id: leader.to_string(), term: api.client().status().term })
+}
+
+/// A leader with a full disk would refuse all jobs, and hand over again.
+async fn ensure_room(api: &Api, member: NodeId) -> Result<(), Problem> {
+    member_views::refresh(&api.context).await;
+    if !member_views::is_full(&api.context, member) {
+        return Ok(());
+    }
+    let problem =
+        Problem::new(Code::Conflict, format!("the disk of {member} is full, so it would not stay the leader"));
+    Err(problem.field("to").hint("Free disk space there, or choose another member."))
 }
 
 fn member(api: &Api, text: &str) -> Result<NodeId, Problem> {

@@ -12,7 +12,6 @@ pub mod machines;
 pub mod turns;
 
 use ciro_base::clock;
-use ciro_base::soft_state::Heartbeats;
 use ciro_bodies::shares::{ClientBody, LimitBody, PlaceBody, SharesBody};
 use ciro_domain::State;
 use ciro_domain::jobs::job::Source;
@@ -20,6 +19,7 @@ use warp::reply::Response;
 
 use self::machines::Machines;
 use crate::access::{Authorized, Need, Scope};
+use crate::presence::Presence;
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
@@ -36,14 +36,15 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn get(api: Api, request: Request) -> Result<Response, Problem> {
-    let (view, context) = (api.client().view(), std::sync::Arc::clone(&api.context));
+    let view = api.client().view();
+    let presence = Presence::of(&api.context);
     // The answer looks at every worker.
-    api.run_blocking(move || respond::json(&body(&view, &context.heartbeats, &request.caller))).await?
+    api.run_blocking(move || respond::json(&body(&view, &presence, &request.caller))).await?
 }
 
-fn body(state: &State, heartbeats: &Heartbeats, caller: &Authorized) -> SharesBody {
+fn body(state: &State, presence: &Presence, caller: &Authorized) -> SharesBody {
     let rules = state.share_rules();
-    let machines = Machines::of(state, heartbeats);
+    let machines = Machines::of(state, presence);
     let sees_others = rules.is_public || caller.scope == Scope::All;
     let (clients, clients_omitted) = if sees_others { clients::all(state) } else { (vec![], 0) };
     let own = match caller.source {

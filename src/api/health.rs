@@ -20,11 +20,11 @@ use warp::reply::Response;
 
 use super::kafka::Summary;
 use super::member_body::dead_voters;
+use super::presence::Presence;
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::respond;
 use super::route::Route;
-use super::status::worker_counts;
 use super::{Api, member_views, separate_cluster, token_ends};
 use crate::access::Need;
 
@@ -203,7 +203,11 @@ fn no_leader(status: &consensus::Status) -> Option<String> {
         None => "an election is in progress",
         Some(_) => return None,
     };
-    Some(status.candidacy.map_or_else(|| what.to_owned(), |why| format!("{what}: {why}")))
+    Some(match (status.candidacy, dead_voters(status).len()) {
+        (Some(candidacy), _) => format!("{what}: {candidacy}"),
+        (None, 0) => what.to_owned(),
+        (None, dead) => format!("{what}: {} not answer", counted_as(dead, "voter does", "voters do")),
+    })
 }
 
 /// The leader, if it is another node and has no room for new jobs.
@@ -300,9 +304,7 @@ fn mesh(api: &Api, status: &consensus::Status) -> Component {
         let what = "two processes use its key: find and stop the copy of its data directory";
         return Component::new(Condition::Degraded, format!("member {}: {what}", member.id));
     }
-    let is_dead = |member| member_views::is_reported_dead(&api.context, status.leader, member);
-    let missing: Vec<_> =
-        others.iter().filter(|member| !api.context.mesh.is_connected(member.id) || is_dead(member.id)).collect();
+    let missing = member_views::missing(&api.context, status);
     let connected = format!("{} of {} other members are connected", others.len() - missing.len(), others.len());
     if let Some(member) = missing.first() {
         if status.too_old_member().is_some() {
@@ -321,7 +323,8 @@ fn workers(api: &Api) -> Component {
     if let Some(detail) = api.client().read(too_old_workers) {
         return Component::new(Condition::Degraded, detail);
     }
-    let counts = api.client().read(worker_counts);
+    let presence = Presence::of(&api.context);
+    let counts = api.client().read(|state| presence.counts(state));
     let able = ["online", "busy"].iter().filter_map(|state| counts.get(state)).sum::<u64>();
     let condition = if able > 0 { Condition::Healthy } else { Condition::Degraded };
     Component::new(

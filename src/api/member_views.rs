@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ciro_base::clock;
+use ciro_consensus::{Member, Status};
 use ciro_domain::NodeId;
 use ciro_domain::access::NodeAddresses;
 use ciro_mesh::Lane;
@@ -128,15 +129,25 @@ pub fn addresses_of_others(context: &Context) -> Vec<NodeAddresses> {
     known.map(|(id, (_, view))| NodeAddresses { id: *id, addresses: view.addresses.clone() }).collect()
 }
 
-/// Whether the leader has just told that a member is dead. A connection to it may still look alive.
-pub fn is_reported_dead(context: &Context, leader: Option<NodeId>, member: NodeId) -> bool {
+/// The other members that are dead or have no connection. One to a dead member may still look alive.
+pub fn missing<'a>(context: &Context, status: &'a Status) -> Vec<&'a Member> {
+    let is_dead = |member: &Member| member.dead || is_reported_dead(context, status.leader, member.id);
+    let others = status.members.iter().filter(|member| member.id != status.node);
+    others.filter(|member| is_dead(member) || !context.mesh.is_connected(member.id)).collect()
+}
+
+/// Whether the leader has just told that a member is dead.
+fn is_reported_dead(context: &Context, leader: Option<NodeId>, member: NodeId) -> bool {
     let views = context.member_views.views.lock();
     let fresh = leader.and_then(|leader| views.get(&leader)).filter(|(at, _)| at.elapsed() < OLD_AFTER);
     fresh.is_some_and(|(_, view)| view.members.iter().any(|it| it.dead == Some(true) && it.id == member.to_string()))
 }
 
-/// Whether the disk of another member was full when it last answered.
+/// Whether the disk of a member is full, or was when it last answered.
 pub fn is_full(context: &Context, member: NodeId) -> bool {
+    if member == context.identity.id() {
+        return crate::member_body::storage(context.client.storage()).is_full();
+    }
     context.member_views.views.lock().get(&member).is_some_and(|(_, view)| view.storage.is_full())
 }
 
@@ -147,12 +158,16 @@ pub fn complete_members(context: &Context, leader: Option<NodeId>) -> Vec<Member
     let fresh = views.values().filter(|(at, _)| at.elapsed() < OLD_AFTER).map(|(_, view)| view);
     let fresh: BTreeMap<String, &View> = fresh.chain([&own]).map(|view| (view.id.to_string(), view)).collect();
     let of_leader = leader.and_then(|leader| fresh.get(&leader.to_string())).map_or(&[][..], |view| &view.members);
+    let since_view = |member: &MemberBody| {
+        let (at, _) = views.get(&member.id.parse::<NodeId>().ok()?).filter(|(at, _)| at.elapsed() < OLD_AFTER)?;
+        u64::try_from(at.elapsed().as_millis()).ok()
+    };
     let complete = |member: &MemberBody| {
         let (view, told) = (fresh.get(&member.id), of_leader.iter().find(|it| it.id == member.id).unwrap_or(member));
         MemberBody {
             matched_index: told.matched_index,
             lag: told.lag,
-            silent_ms: told.silent_ms,
+            silent_ms: told.silent_ms.or_else(|| since_view(member).filter(|_| of_leader.is_empty())),
             dead: told.dead,
             behind_ms: told.behind_ms,
             api_url: urls.remove(&member.id),

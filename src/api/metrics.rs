@@ -16,10 +16,11 @@ use super::chain;
 use super::kafka::Summary;
 use super::member_body::dead_voters;
 use super::params::{Kind, Param};
+use super::presence::Presence;
 use super::problem::Problem;
 use super::request::Request;
 use super::route::Route;
-use super::status::{job_counts, worker_counts};
+use super::status::job_counts;
 use super::{Api, Context, json_format, respond};
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -65,9 +66,10 @@ pub fn gauges(context: &Context) -> Gauges {
     let kafka = Summary::of(context).gauges();
     let chain = chain::Summary::of(context).gauges();
     let history = super::history::Summary::of(context).map(|summary| summary.gauges());
+    let presence = Presence::of(context);
     context.client.read(|state| Gauges {
         jobs: job_counts(state),
-        workers: worker_counts(state),
+        workers: presence.counts(state),
         unmatched_secs: state.unmatched_since().map_or(0, |since| clock::now().since(since) / 1_000),
         balances: telemetry::balances::Gauges::of(state),
         checks: telemetry::checks::Gauges::of(state),

@@ -12,7 +12,7 @@ use super::problem::Problem;
 use super::request::Request;
 use super::route::Route;
 use super::workers::regions::{self, RegionBody};
-use super::{Api, json_format, respond};
+use super::{Api, json_format, member_views, respond};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -205,7 +205,7 @@ struct NetworkHealth {
     /// Number of other members of the cluster.
     members: usize,
     members_connected: usize,
-    /// Members that are not connected to this node now.
+    /// Members that are not connected to this node now, or count as dead.
     members_missing: Vec<String>,
     workers_connected: usize,
 }
@@ -214,7 +214,7 @@ async fn health(api: Api, _request: Request) -> Result<Response, Problem> {
     let status = api.client().status();
     let mesh = &api.context.mesh;
     let others: Vec<_> = status.members.iter().filter(|member| member.id != status.node).collect();
-    let missing: Vec<_> = others.iter().filter(|member| !mesh.is_connected(member.id)).collect();
+    let missing = member_views::missing(&api.context, &status);
     let workers: Vec<_> = api.client().read(|state| state.workers().map(|worker| worker.id).collect());
     respond::json(&NetworkHealth {
         status: if missing.is_empty() { "healthy" } else { "degraded" },

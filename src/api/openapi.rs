@@ -93,7 +93,7 @@ pub fn document_of(routes: &[Route], version: &str, limits: &Limits) -> Value {
             "description": "Every node serves all routes. Errors are problem documents (RFC 9457). A request can have \
                             an X-Request-Id of at most 128 visible ASCII characters; every response returns it. A \
                             request can have the X-Ciro-Session of an earlier response; the answer then is at least as \
-                            new as that response.",
+                            new as that response. A write is not begun after the time in its X-Ciro-Deadline.",
         },
         "servers": [{"url": SERVER}],
         "paths": paths,
@@ -294,7 +294,7 @@ pub fn codes(route: &Route) -> BTreeSet<Code> {
         codes.extend([Code::UnexpectedBody, Code::UnreadableBody, Code::BodyTimeout]);
     }
     if route.method != warp::http::Method::GET {
-        codes.insert(Code::CrossOrigin);
+        codes.extend([Code::CrossOrigin, Code::RequestExpired]);
     }
     if codes.contains(&Code::NoLeader) {
         codes.extend([Code::Stopping, Code::Unavailable]);

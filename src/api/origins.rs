@@ -74,7 +74,7 @@ fn allow_member(context: &Context, request: &HeaderMap, response: &mut HeaderMap
         (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, PUT, DELETE"),
         (
             header::ACCESS_CONTROL_ALLOW_HEADERS,
-            "authorization, content-type, idempotency-key, prefer, range, x-ciro-session",
+            "authorization, content-type, idempotency-key, prefer, range, x-ciro-deadline, x-ciro-session",
         ),
         (header::ACCESS_CONTROL_EXPOSE_HEADERS, "content-range, x-ciro-session"),
         (header::ACCESS_CONTROL_MAX_AGE, "600"),

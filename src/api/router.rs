@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ciro_base::tasks::Tasks;
 use ciro_base::{clock, telemetry};
-use ciro_consensus::NodeSummary;
+use ciro_consensus::{NodeSummary, writes_until};
 use ciro_domain::access::Right;
 use ciro_domain::{NodeId, State};
 use hyper::body::Body as _;
@@ -23,7 +23,7 @@ use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
 use super::route::{Effect, Route};
 use super::shares::{Holder, Pool};
 use super::{
-    Api, Context, addresses, catch_up, consistency, origins, params, respond, session, token_ends, web_socket,
+    Api, Context, addresses, catch_up, consistency, deadline, origins, params, respond, session, token_ends, web_socket,
 };
 
 /// The routes and what their handlers need.
@@ -258,7 +258,9 @@ impl Router {
         let warning = request.caller.token.as_ref().and_then(|token| token_ends::for_user(token, client.log_now()));
         let asks_for_members = addresses::asks_for_members(&request);
         let caller = request.caller.clone();
-        let mut response = caller.acts_in((route.handler)(self.api.clone(), request)).await?;
+        let deadline = if route.method == Method::GET { None } else { deadline::of(&request.headers)? };
+        let answer = writes_until(deadline, (route.handler)(self.api.clone(), request));
+        let mut response = caller.acts_in(answer).await?;
         if asks_for_members && let Some(members) = addresses::members(&self.api.context).await {
             response.headers_mut().insert(addresses::HEADER, members);
         }

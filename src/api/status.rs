@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use ciro_base::clock;
 use ciro_bodies::cluster::{FinishedBody, StatusBody};
 use ciro_consensus as consensus;
-use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{JobState, State};
 use warp::reply::Response;
 
 use super::Api;
 use super::member_body::members;
 use super::member_views;
+use super::presence::Presence;
 use super::problem::Problem;
 use super::request::Request;
 use super::respond;
@@ -52,19 +52,11 @@ pub fn job_counts(state: &State) -> BTreeMap<&'static str, u64> {
     counts
 }
 
-/// Number of workers in each state, including states without workers.
-pub fn worker_counts(state: &State) -> BTreeMap<&'static str, u64> {
-    let mut counts: BTreeMap<_, _> = WorkerState::ALL.iter().map(|state| (state.as_str(), 0)).collect();
-    for worker in state.workers() {
-        *counts.entry(state.worker_state(worker).as_str()).or_default() += 1;
-    }
-    counts
-}
-
 async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
     let owned = |counts: BTreeMap<&str, u64>| counts.into_iter().map(|(name, it)| (name.to_owned(), it)).collect();
     let (status, archive) = (api.client().status(), api.client().archive());
     let (info, urls) = (&api.context.info, member_views::api_urls(&api.context));
+    let presence = Presence::of(&api.context);
     let body = api.client().read(|state| StatusBody {
         node_id: status.node.to_string(),
         version: info.version.clone(),
@@ -81,7 +73,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
             .collect(),
         jobs: owned(job_counts(state)),
         finished_jobs: finished(state, archive),
-        workers: owned(worker_counts(state)),
+        workers: owned(presence.counts(state)),
         jobs_submitted_total: state.submitted_total(),
         journal_seq: state.journal().last_seq(),
         journal_cursors: state.journal().cursors().map(|(sink, at)| (sink.as_str().to_owned(), at)).collect(),

@@ -1,6 +1,7 @@
 //! Workers: registration, draining and condition.
 
 mod earnings;
+mod failures;
 pub mod regions;
 mod registration;
 mod reputation;
@@ -23,6 +24,7 @@ use super::decode;
 use super::fair_shares::machines::Machine;
 use super::pagination::{self, Page, after};
 use super::params::{Kind, Param};
+use super::presence::Presence;
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
@@ -91,6 +93,7 @@ pub fn routes() -> Vec<Route> {
             .write()
             .problems(&[Code::UnknownWorker]),
         earnings::route(),
+        failures::route(),
         Route::get(Right::Read, "/workers/{id}/health", "Get the health of a worker", health)
             .fresh()
             .answers::<WorkerHealth>(200, "Last heartbeat, state and reputation")
@@ -105,8 +108,10 @@ struct WorkerList {
     applied_index: u64,
 }
 
-fn body(state: &State, worker: &Worker, heard: Option<LastHeartbeat>) -> WorkerBody {
-    let machine = Machine::new(worker, state.worker_state(worker), state.free_resources(worker), heard.as_ref());
+fn body(state: &State, worker: &Worker, presence: &Presence) -> WorkerBody {
+    let heard = presence.heartbeats.get(worker.id);
+    let shown = presence.state(state, worker);
+    let machine = Machine::new(worker, shown, state.free_resources(worker), heard.as_ref());
     let unavailable = heard.iter().flat_map(|heard| &heard.unavailable);
     WorkerBody {
         unavailable: unavailable
@@ -117,7 +122,8 @@ fn body(state: &State, worker: &Worker, heard: Option<LastHeartbeat>) -> WorkerB
             })
             .collect(),
         id: worker.id.to_string(),
-        state: state.worker_state(worker).as_str().to_owned(),
+        state: shown.as_str().to_owned(),
+        drained: Some(worker.draining),
         trusted: worker.standing.is_trusted,
         blocked: worker.standing.is_blocked,
         capabilities: CapabilitiesBody::of(&worker.capabilities),
@@ -150,9 +156,10 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     let (region, job_type) = (request.text("region"), request.text("job_type"));
     let by_region = request.text("group_by").is_some();
     let view = api.client().view();
+    let presence = Presence::of(&api.context);
     let start = after::<{ regions::SORT_KEY_BYTES }>(&request);
     let takes = |worker: &Worker| {
-        let state = view.worker_state(worker);
+        let state = presence.state(&view, worker);
         let in_state = match wanted.as_str() {
             "all" => true,
             "active" => !matches!(state, WorkerState::Offline | WorkerState::Banned),
@@ -169,7 +176,7 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
     workers.sort_by_key(|(place, _)| *place);
     let mut page = Page::of(&request);
     for (place, worker) in workers {
-        if !page.push(place, || body(&view, worker, api.context.heartbeats.get(worker.id))) {
+        if !page.push(place, || body(&view, worker, &presence)) {
             break;
         }
     }
@@ -208,8 +215,8 @@ async fn write(api: &Api, command: Command) -> Result<(), Problem> {
 }
 
 fn body_of(api: &Api, id: WorkerId) -> Result<WorkerBody, Problem> {
-    let heard = api.context.heartbeats.get(id);
-    api.client().read(|state| state.worker(id).map(|worker| body(state, worker, heard))).ok_or_else(|| unknown(id))
+    let presence = Presence::of(&api.context);
+    api.client().read(|state| state.worker(id).map(|worker| body(state, worker, &presence))).ok_or_else(|| unknown(id))
 }
 
 fn unknown(id: WorkerId) -> Problem {
@@ -262,11 +269,12 @@ async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let health_report = heard.as_ref().map(LastHeartbeat::health_report).unwrap_or_default();
     let silence = api.context.heartbeats.silence(id, clock::instant());
     let silence_ms = silence.map_or(0, |silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX));
+    let presence = Presence::of(&api.context);
     let body = api.client().read(|state| {
         let worker = state.worker(id)?;
         Some(WorkerHealth {
             worker_id: id.to_string(),
-            state: state.worker_state(worker).as_str(),
+            state: presence.state(state, worker).as_str(),
             verdict: verdict(worker.verdict),
             verdict_at: json_format::time(worker.verdict_at),
             ailments: health_report

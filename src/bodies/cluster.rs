@@ -120,7 +120,8 @@ pub struct MemberBody {
     pub lag: Option<u64>,
     /// The highest feature level that the member's build supports; null if this node has not asked it yet.
     pub newest_level: Option<u32>,
-    /// Milliseconds since the leader last saw the member; null if the leader has not reported it.
+    /// Milliseconds since the member last answered the leader or, in GET /cluster without a report of the leader, this
+    /// node. Null if that is not known.
     pub silent_ms: Option<u64>,
     /// Whether the member counts as dead because of its silence. Unless the leader tells, by this node's connections.
     pub dead: Option<bool>,

@@ -14,6 +14,9 @@ pub struct WorkerBody {
     pub id: String,
     #[schema(pattern = "^(online|busy|draining|unhealthy|offline|banned)$")]
     pub state: String,
+    /// Whether an operator has drained the worker. Its state is draining only while it is also online.
+    #[schema(value_type = bool)]
+    pub drained: Option<bool>,
     /// Whether an administrator trusts the worker. Otherwise its capabilities are only claims.
     pub trusted: bool,
     /// Whether an operator has blocked the worker. Its state is then banned.

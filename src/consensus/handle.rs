@@ -16,6 +16,7 @@ use tokio::sync::watch;
 
 use super::codec::{Blob, Encoded, encode};
 use super::context::NodeContext;
+use super::deadline;
 use super::leadership::transfer;
 use super::preamble;
 use super::proposal::Scope;
@@ -91,7 +92,7 @@ impl Handle {
     /// Commits the commands. Those of a client's request get their caller, which the API's router stores in the task
     /// that runs the handler: see [`caller`].
     async fn commit(&self, mut commands: Vec<Command>, scope: Scope, limit: Duration) -> Result<Committed, Error> {
-        let deadline = clock::instant() + limit;
+        let deadline = clock::instant() + deadline::shorten(limit)?;
         self.check_room(commands.iter().any(is_submit))?;
         let needed = commands.iter().map(Command::level).max().unwrap_or_default();
         if self.reach_level(needed, limit).await? < needed {
@@ -377,7 +378,7 @@ impl Handle {
     /// [`Error::Setup`] if `to` is not a voter; [`Error::Behind`] if it lacks too much of the log; [`Error::Timeout`]
     /// if no new leader was seen within `limit`.
     pub async fn transfer_leadership(&self, to: Option<NodeId>, limit: Duration) -> Result<NodeId, Error> {
-        transfer::transfer(&self.context, to, limit).await
+        transfer::transfer(&self.context, to, deadline::shorten(limit)?).await
     }
 }
 

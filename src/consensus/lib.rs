@@ -10,7 +10,7 @@
 //! * Storage: [`log_store`], [`state_machine`], [`snapshot`], and [`archive`] for finished jobs that left the state.
 //! * Network: [`transport`], [`link`], [`network`], [`pipeline`], [`rpc_server`], [`messages`], [`snapshot::streaming`].
 //!   [`handshake`] checks identities.
-//! * Reads and writes: [`handle`], [`proposal_queue`], [`propose`], [`linearizable_read`], [`status`].
+//! * Reads and writes: [`handle`], [`proposal_queue`], [`propose`], [`deadline`], [`linearizable_read`], [`status`].
 //! * Leadership: [`leadership`] watches it, [`leadership::transfer`] hands it over, [`leadership::step_down`] decides
 //!   when the leader should do that.
 //! * Membership: [`membership`], [`membership::controller`], [`membership::join_request`], [`membership::join`],
@@ -26,6 +26,7 @@
 mod archive;
 mod codec;
 mod context;
+mod deadline;
 mod divergence;
 mod feature_level;
 mod handle;
@@ -66,6 +67,7 @@ mod types;
 mod wall_clocks;
 
 pub use archive::{ArchiveView, Ends, SegmentFile, Unreadable};
+pub use deadline::writes_until;
 pub use feature_level::Raised;
 pub use handle::Handle;
 pub use handshake::incarnation_after_restore;
@@ -240,7 +242,7 @@ pub struct Member {
     /// The highest feature level that the member's build supports; `None`: this node has not exchanged hellos with
     /// it.
     pub newest_level: Option<u32>,
-    /// On the leader: time since the member was last heard.
+    /// On the leader: time since the member last answered. `None` if it has not in this term, until it is dead.
     pub silence: Option<Duration>,
     /// The member has been silent for so long that it counts as dead. Followers judge by their own connections.
     pub dead: bool,

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use ciro_domain::{NodeId, State};
-use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::{Instant as _, ServerState};
 
 use super::context::NodeContext;
 use super::leadership::election;
@@ -60,7 +60,8 @@ pub(super) fn status(context: &NodeContext) -> Status {
         ready: is_recovered && caught_up && context.has_leader(),
         waits_for_raise: context.waits_for_raise(),
         silence: context.silence_by(&metrics),
-        candidacy: election::candidacy(context),
+        // That of a leader is from before its election.
+        candidacy: election::candidacy(context).filter(|_| !leading),
         forming: context.formation.waiting.lock().clone(),
         clock: context.wall_clocks.problem(),
         log_clock: wall_clocks::log_problem(context),
@@ -87,21 +88,27 @@ fn members(context: &NodeContext, metrics: &Metrics) -> Vec<Member> {
         let replication = metrics.replication.as_ref()?;
         if *id == node { metrics.last_log_index } else { (*replication.get(id)?).map(|log_id| log_id.index) }
     };
-    let silence = |id: &NodeId| context.followers.silence(*id).filter(|_| leads);
     let behind = |id: &NodeId| context.followers.behind(*id).filter(|_| leads);
+    // Raft's own record, which a leader also has after it has lost its majority.
+    let since_answer = |id: &NodeId| {
+        let answers = metrics.heartbeat.as_ref().filter(|_| leads && *id != node)?;
+        (*answers.get(id)?).map(|at| at.elapsed())
+    };
     // Other nodes know the leader's silence, and their own connections.
     let absence = |id: &NodeId| {
-        let as_leader = context.silence_by(metrics).filter(|_| metrics.current_leader == Some(*id));
-        if leads { silence(id) } else { context.disconnected.duration(*id).max(as_leader) }
+        let as_leader = context.silence_by(metrics).filter(|_| metrics.current_leader == Some(*id) && !leads);
+        let as_follower = context.followers.silence(*id).filter(|_| leads).or_else(|| since_answer(id));
+        as_follower.or_else(|| context.disconnected.duration(*id).max(as_leader))
     };
+    let long_absence = |id: &NodeId| absence(id).filter(|absence| *absence >= context.dead_after());
     let member = |(id, address): (&NodeId, &String)| Member {
         id: *id,
         address: moved.get(id).unwrap_or(address).clone(),
         voter: voters.contains(id),
         matched: matched(id),
         newest_level: context.newest_level_of(*id),
-        silence: silence(id),
-        dead: absence(id).is_some_and(|absence| absence >= context.dead_after()),
+        silence: since_answer(id).or_else(|| long_absence(id).filter(|_| leads)),
+        dead: long_absence(id).is_some(),
         behind: behind(id),
         late: followers::is_late(behind(id)),
     };

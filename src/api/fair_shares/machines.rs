@@ -4,12 +4,13 @@
 
 use std::cmp::Reverse;
 
-use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
+use ciro_base::soft_state::LastHeartbeat;
 use ciro_bodies::shares::{MachineBody, Usage};
 use ciro_domain::jobs::resources::Resources;
 use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{State, Worker};
 
+use crate::presence::Presence;
 use ciro_bodies::inputs::ResourcesBody;
 
 const LISTED_MAX: usize = 100;
@@ -30,8 +31,8 @@ pub struct Machine<'a> {
 }
 
 impl Machines {
-    pub fn of(state: &State, heartbeats: &Heartbeats) -> Self {
-        let mut all: Vec<_> = state.workers().map(|worker| Machine::of(state, heartbeats, worker)).collect();
+    pub fn of(state: &State, presence: &Presence) -> Self {
+        let mut all: Vec<_> = state.workers().map(|worker| Machine::of(state, presence, worker)).collect();
         all.sort_by_key(|it| (it.is_gone, it.total().gpus == 0, Reverse(it.free.gpus), it.worker.capabilities.name()));
         let sum = |part: fn(&Machine) -> Resources| {
             let parts = all.iter().filter(|it| !it.is_gone).map(part);
@@ -46,9 +47,9 @@ impl Machines {
 }
 
 impl<'a> Machine<'a> {
-    fn of(state: &State, heartbeats: &Heartbeats, worker: &'a Worker) -> Self {
-        let (logged, unreserved) = (state.worker_state(worker), state.free_resources(worker));
-        let heard = heartbeats.read(worker.id, |heard| Self::new(worker, logged, unreserved, Some(heard)));
+    fn of(state: &State, presence: &Presence, worker: &'a Worker) -> Self {
+        let (logged, unreserved) = (presence.state(state, worker), state.free_resources(worker));
+        let heard = presence.heartbeats.read(worker.id, |heard| Self::new(worker, logged, unreserved, Some(heard)));
         heard.unwrap_or_else(|| Self::new(worker, logged, unreserved, None))
     }
 

@@ -110,6 +110,9 @@ pub struct DeadLetterList {
     /// Number of dead letters in the queue; `bytes` is their total size.
     pub size: u64,
     pub bytes: u64,
+    /// The latest `failed_at` in the whole queue; null if it is empty.
+    #[schema(format = DateTime)]
+    pub last_failed_at: Option<String>,
     pub entries: Vec<DeadLetter>,
     pub next_cursor: Option<String>,
     pub applied_index: u64,
@@ -232,6 +235,7 @@ pub fn list_of(state: &State, request: &Request) -> DeadLetterList {
     DeadLetterList {
         size: kafka.letters() as u64,
         bytes: kafka.letter_bytes() as u64,
+        last_failed_at: kafka.letters_after(None).map(|dead| dead.failed_at).max().map(json_format::time),
         entries,
         next_cursor,
         applied_index: state.applied(),

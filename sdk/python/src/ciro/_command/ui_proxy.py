@@ -22,7 +22,7 @@ _PUBLIC = re.compile(r"/|/docs|/ui/[a-z-]+\.(js|css|svg)")
 
 _REQUEST_HEADERS = (
     *("Accept", "Content-Length", "Content-Type", "Idempotency-Key", "Last-Event-ID", "Prefer"),
-    *("If-None-Match", "If-Range", "Range"),
+    *("If-None-Match", "If-Range", "Range", "X-Ciro-Deadline"),
 )
 _ANSWER_HEADERS = ("Accept-Ranges", "Cache-Control", "Content-Range", "Content-Type", "ETag", "Retry-After")
 _OWN_HEADERS = {
