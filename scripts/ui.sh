@@ -49,7 +49,7 @@ case ${1:-help} in
     ;;
   test)
     shift
-    [ $# -gt 0 ] || set -- main jobs runs names batches access shares quality
+    [ $# -gt 0 ] || set -- main operator jobs runs names batches access shares quality
     install_tools && need_browser && stories "$@"
     ;;
   screenshots) install_tools && need_browser && node tests/ui/screenshots.js "${@:2}" ;;

@@ -44,8 +44,15 @@ export async function openBrowser(story, cluster, { hosts = [], ...options } = {
 
 export const short = (id) => id.slice(-8);
 export const sees = (scope, text) => scope.getByText(text).filter({ visible: true }).first().waitFor();
+export const card = (page, name) => page.locator(".card", { has: page.getByRole("heading", { name }) });
 export const follow = (scope, name) => scope.getByRole("link", { name }).first().click();
 export const press = (scope, name) => scope.getByRole("button", { name }).first().click();
+
+/** Clicks a button, and agrees to its question. */
+export async function confirm(page, button, label) {
+  await button.click();
+  await press(page.getByRole("dialog"), label);
+}
 
 export async function logIn(page, token) {
   await page.getByLabel("Token").fill(token);

@@ -44,17 +44,22 @@ export class Cluster {
   dir = mkdtempSync(join(tmpdir(), "ciro-ui-"));
   nodes = [];
   workers = [];
+  /** By the ids of the workers. */
+  workerProcesses = new Map();
   token = "";
   #processes = [];
 
-  /** `story` has `after`, as a test has. `settings` are keys of the configuration. */
-  static async start(story, { nodes = 1, workers = 1, settings = {}, postgres = false, kafka = false } = {}) {
+  /** `story` has `after`, as a test has. `settings` are keys of the configuration, and `ofLast` those of the last node. */
+  static async start(
+    story,
+    { nodes = 1, workers = 1, settings = {}, ofLast = {}, postgres = false, kafka = false } = {},
+  ) {
     const cluster = new Cluster();
     story.after(() => cluster.#stop());
     if (postgres) settings.database_url = cluster.postgres("start", "--for", `${process.pid}`);
     if (kafka)
       Object.assign(settings, { "kafka.enabled": true, "kafka.bootstrap_servers": await cluster.#startBroker() });
-    await cluster.#startNodes(nodes, settings);
+    await cluster.#startNodes(nodes, settings, ofLast);
     if (settings["cluster.tokens"])
       cluster.token = await until("the first token", () => cluster.newToken("ops", "admin"));
     await Promise.all(Array.from({ length: workers }, () => cluster.addWorker()));
@@ -91,7 +96,7 @@ export class Cluster {
     return (this.broker = await until("the broker listens", () => readFileSync(file, "utf8").trim()));
   }
 
-  async #startNodes(count, settings) {
+  async #startNodes(count, settings, ofLast) {
     for (let number = 0; number < count; number++) {
       const [data, api, p2p] = [join(this.dir, `node-${number}`), await freePort(), await freePort()];
       const id = cli("identity", "--data-dir", data);
@@ -112,7 +117,10 @@ export class Cluster {
         "-e",
         "test",
         ...own,
-        ...keys.flatMap(([key, value]) => ["--set", `${key}=${value}`]),
+        ...[...keys, ...Object.entries(node === this.nodes.at(-1) ? ofLast : {})].flatMap(([key, value]) => [
+          "--set",
+          `${key}=${value}`,
+        ]),
       ]);
     }
     for (const { id, url } of this.nodes)
@@ -131,7 +139,7 @@ export class Cluster {
     const [file, data] = [join(this.dir, `${name}.toml`), join(this.dir, name)];
     writeFileSync(file, `[worker]\nmax_parallel_jobs = ${slots}\n${label && `name = "${label}"\n`}${JOB_TYPES}${more}`);
     const coordinators = this.nodes.flatMap((node) => ["--coordinator", node.address]);
-    this.#spawn(name, "ciro-worker", [
+    const child = this.#spawn(name, "ciro-worker", [
       "--config",
       file,
       "--data-dir",
@@ -147,6 +155,7 @@ export class Cluster {
     );
     await until(`${name} is online`, async () => (await this.call(`/workers/${id}`)).last_heartbeat_at);
     this.workers[this.workers.indexOf(null)] = id;
+    this.workerProcesses.set(id, child);
     return id;
   }
 

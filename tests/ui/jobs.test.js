@@ -110,16 +110,17 @@ test("amounts are read and shown in the cluster's token", async (story) => {
   const cluster = await Cluster.start(story, { workers: 0 });
   await cluster.addWorker({ price: "138000000000000000" });
   const page = await (await openBrowser(story, cluster))(undefined, "#/submit");
-  const status = { ...(await cluster.call("/status")), currency: { symbol: "STRK", decimals: 18 } };
+  const currency = { symbol: "STRK", decimals: 18 };
   await page.route(
     ({ pathname }) => pathname === "/status",
-    (route) => route.fulfill({ json: status }),
+    async (route) => route.fulfill({ json: { ...(await cluster.call("/status")), currency } }),
   );
   await page.getByPlaceholder("such as 0.5 STRK").fill("0.50 strk");
   await page.getByLabel("Type").fill("sha256");
   await press(page, "Submit job");
   await sees(page, "0.138 STRK");
   assert.equal((await cluster.call("/jobs?state=all")).jobs[0].max_price, "500000000000000000");
+  await page.unrouteAll({ behavior: "wait" });
 });
 
 test("a job shows the hourly part of its bid, and the list shows what it owes", async (story) => {

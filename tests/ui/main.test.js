@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { follow, openBrowser, press, search, sees, short } from "./browser.js";
+import { card, confirm, follow, logIn, openBrowser, press, search, sees, short, visit } from "./browser.js";
 import { Cluster, until } from "./cluster.js";
 
 test("the reason of a failure is two clicks from the overview, also if only PostgreSQL has the job", async (story) => {
@@ -87,4 +87,59 @@ test("pages show the new leader, also that of the dead one, and no leader withou
     await sees(page.getByRole("status"), "No leader");
     assert.equal(await page.getByRole("heading", { name: /^\w{8}.* leader$/ }).count(), 0);
   }
+});
+
+test("Log out ends every tab, and a revoked token is named as the cause", async (story) => {
+  const cluster = await Cluster.start(story, { workers: 0, settings: { "cluster.tokens": "required" } });
+  const open = await openBrowser(story, cluster);
+  const first = await open();
+  await logIn(first, cluster.token);
+  const second = await open(undefined, "#/access");
+  await sees(second, "New token");
+  await press(first, "Log out");
+  await sees(second, "Log in to ciro-coordinator");
+  assert.equal(await second.getByText("New token").count(), 0);
+  await second.close();
+
+  const viewer = cluster.newToken("viewer", "read");
+  await logIn(first, viewer);
+  await cluster.call(`/tokens/${viewer.split("_")[2]}`, undefined, { method: "DELETE" });
+  await sees(first.getByRole("alert"), /revoked/);
+  await first.reload();
+  await first.getByLabel("Token").fill(viewer);
+  await press(first, "Log in");
+  await sees(first.getByRole("alert"), /revoked/);
+  assert.deepEqual(await first.evaluate(() => Object.values(localStorage)), []);
+});
+
+test("a failing worker and a job whose only worker is drained need attention", async (story) => {
+  const cluster = await Cluster.start(story, { workers: 0 });
+  const type = (script) => `[jobs.encode]\ncommand = ["sh", "-c", "${script}"]\n`;
+  const bad = await cluster.addWorker({ label: "attic", more: type("echo no such codec >&2; exit 3") });
+  const good = await cluster.addWorker({ price: 1000, more: type("true") });
+  await cluster.call(`/workers/${good}/drain`, undefined, { method: "POST" });
+  const retry = { max_attempts: 10, initial_delay_ms: 2000 };
+  const { id } = await cluster.submit("encode", "", { retry });
+  await until("an attempt has failed", async () => (await cluster.call(`/jobs/${id}`)).error);
+  assert.deepEqual((await cluster.call("/workers/failures")).failing, [], "the job itself may be the cause");
+  await cluster.call(`/workers/${good}/resume`, undefined, { method: "POST" });
+  await until("the retry has completed", async () => (await cluster.call(`/jobs/${id}`)).state === "completed");
+
+  const page = await (await openBrowser(story, cluster))();
+  await follow(page, "attic has failed 1 job of type encode that other workers have completed");
+  await sees(card(page, "Last failures"), "no such codec");
+  await page.getByRole("button", { name: "Drain" }).dblclick();
+  await page.getByRole("button", { name: "Resume" }).click();
+  await press(page.getByRole("dialog"), "Back");
+  assert.equal((await cluster.call(`/workers/${bad}`)).state, "draining");
+  await follow(page, "Overview");
+  await sees(page, "Nothing needs attention");
+
+  await cluster.submit("sh", "", { requirements: { workers: { only: [bad] } } });
+  await sees(page, "1 job of type sh: no worker is available");
+  cluster.workerProcesses.get(bad).kill("SIGKILL");
+  await visit(page, `#/workers/${bad}`);
+  await sees(page.getByRole("heading", { level: 1 }), /offline.*drained/);
+  await confirm(page, page.getByRole("button", { name: "Resume" }), "Resume");
+  await page.getByRole("button", { name: "Drain" }).waitFor();
 });

@@ -1,6 +1,7 @@
 // Tokens, and the newest entries of the audit.
 
-import { get, send } from "./api.js";
+import { exactAmount } from "./amounts.js";
+import { Refusal, get, send } from "./api.js";
 import { h } from "./dom.js";
 import { ago, dated, time, withShortIds, words } from "./format.js";
 import {
@@ -23,10 +24,25 @@ import {
 
 const RIGHTS = ["submit", "spend", "metrics", "read", "operate", "admin"];
 const DAY_SECS = 86400;
+const DAYS_MAX = 36500;
+
+/** The amount in the target of an entry of the audit, by its action. */
+const AMOUNTS = new Map([
+  ["balance_credit", /^\d+/],
+  ["balance_set", /^\d+/],
+  ["payout_correct", /(?<=^[+-])\d+/],
+  ["payout_record", /(?<=, )\d+(?= to )/],
+]);
+
+/** @param {Api["AuditEntry"]} entry */
+function target(entry) {
+  const place = AMOUNTS.get(entry.action);
+  return place ? entry.target.replace(place, (units) => exactAmount(units)) : entry.target;
+}
 
 /** @type {Column<Api["Token"]>[]} */
 const TOKENS = [
-  { name: "Name", cell: (token) => h("span.clip", { title: token.id }, foreign(token.name)) },
+  { name: "Name", cell: (token) => [h("span.clip", {}, foreign(token.name)), h("span.id.dim", {}, token.id)] },
   { name: "State", cell: (token) => state(token.state) },
   { name: "Rights", kind: "text", cell: (token) => token.rights.map((right) => h("span.tag", {}, right)) },
   {
@@ -34,6 +50,7 @@ const TOKENS = [
     kind: "extra",
     cell: ({ client }) => h("span.clip", {}, link(address("jobs", { tab: "all", client }), foreign(client))),
   },
+  { name: "Created", kind: "number.extra", cell: (token) => ago(token.created_at) },
   {
     name: "Expires",
     kind: "number.extra",
@@ -46,7 +63,7 @@ const TOKENS = [
       state === "valid" &&
       action("Revoke", ["admin"], () => send("DELETE", "/tokens/{id}", { id }), {
         key: id,
-        question: `Revoke the token ${name}? Its calls end at once.`,
+        question: `Revoke the token ${name} (${id})? Its calls end at once.`,
       }),
   },
 ];
@@ -61,7 +78,9 @@ export function accessPage({ query }) {
 
   const create = submitted(({ name, client, days, ...ticks }, form) =>
     act("create", async () => {
-      const wish = { name, client: client || null, rights: Object.keys(ticks), ttl_secs: Number(days) * DAY_SECS };
+      const rights = Object.keys(ticks);
+      if (!rights.length) throw new Refusal({ detail: "Choose at least one right." });
+      const wish = { name, client: client || null, rights, ttl_secs: Number(days) * DAY_SECS };
       created = await send("POST", "/tokens", {}, wish);
       form.reset();
     }),
@@ -73,7 +92,7 @@ export function accessPage({ query }) {
     const inputs = [
       field("Name", "name", { required: true }),
       field("Client", "client", { placeholder: "the name" }),
-      field("Valid for days", "days", { type: "number", min: 1, value: 365, required: true }),
+      field("Valid for days", "days", { type: "number", min: 1, max: DAYS_MAX, value: 365, required: true }),
     ];
     return card(
       "New token",
@@ -98,12 +117,14 @@ export function accessPage({ query }) {
       get("/tokens"),
       get("/audit", { order: "newest", limit: 25, cursor: query.cursor }),
     ]);
+    if (tokens.some(({ id, state }) => id === created?.token.id && state !== "valid")) created = null;
     const names = new Map(tokens.map((token) => [token.id, token.name]));
-    const named = (/** @type {string} */ text) => foreign(names.get(text) ?? withShortIds(text));
+    const named = (/** @type {string} */ text) =>
+      names.has(text) ? [foreign(names.get(text)), h("div.id.dim", {}, text)] : foreign(withShortIds(text));
     /** @type {Column<Api["AuditEntry"]>[]} */
     const entries = [
       { name: "Action", cell: (entry) => words(entry.action) },
-      { name: "Target", kind: "text", cell: (entry) => named(entry.target) },
+      { name: "Target", kind: "text", cell: (entry) => named(target(entry)) },
       { name: "Caller", cell: (entry) => named(entry.caller) },
       { name: "Address", kind: "extra", cell: (entry) => entry.address },
       { name: "Outcome", cell: ({ outcome }) => state(outcome === "done" ? outcome : "declined", words(outcome)) },

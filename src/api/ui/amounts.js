@@ -11,10 +11,16 @@ const USUAL_DECIMALS = 6;
 /** @type {Maybe<Api["Currency"]>} */
 let currency = null;
 
-/** @param {Maybe<Api["Currency"]>} known */
-export function setCurrency(known) {
-  currency = known;
+let hasOnlyUnit = false;
+
+/** @param {Api["Status"]} status */
+export function setCurrency(status) {
+  currency = status.currency ?? status.unit;
+  hasOnlyUnit = !status.currency && !!status.unit;
 }
+
+/** Whether only balances pay for jobs, so that all other jobs are free whatever their prices are. */
+export const onlyBalancesPay = () => hasOnlyUnit;
 
 export const symbol = () => currency?.symbol;
 
@@ -34,7 +40,7 @@ export function amount(units, token = currency) {
  * @param {string} units
  * @param {Maybe<Api["Currency"]>} token
  */
-export function exactAmount(units, token) {
+export function exactAmount(units, token = currency) {
   if (!token) return BigInt(units).toLocaleString();
   const digits = units.replace("-", "").padStart(token.decimals + 1, "0");
   const point = digits.length - token.decimals;
@@ -42,6 +48,22 @@ export function exactAmount(units, token) {
   const number = `${digits.slice(0, point)}${fraction && "."}${fraction}`;
   return `${units.startsWith("-") ? "-" : ""}${number}\u00a0${token.symbol}`;
 }
+
+/**
+ * The number alone, with all decimals, as in the CSV files of the nodes.
+ * @param {Maybe<string>} units
+ */
+export function decimal(units) {
+  if (units == null || !currency?.decimals) return units;
+  const digits = units.padStart(currency.decimals + 1, "0");
+  return `${digits.slice(0, -currency.decimals)}.${digits.slice(-currency.decimals)}`;
+}
+
+/**
+ * What a job costs its client.
+ * @param {Job} job
+ */
+export const cost = (job) => (job.free ? "free" : amount(job.owed));
 
 /** @param {Api["Currency"]} token */
 function keptDecimals({ decimals }) {
@@ -57,11 +79,12 @@ export const withAmounts = (text) =>
   text.replace(/(?<= )\d+(?=[ ,;]|$)(?! times )/g, (units) => amount(units) ?? units);
 
 /**
- * The smallest units of an amount that somebody typed, or null if it is not valid. A plain integer stays as it is.
+ * The smallest units of an amount that somebody typed, or null if it is not valid. In a cluster with a currency, it must
+ * name that.
  * @param {string} text
  */
 export function toUnits(text) {
-  if (/^\d+$/.test(text.trim())) return text.trim();
+  if (!currency && /^\d+$/.test(text.trim())) return text.trim();
   const [, whole, fraction = "", name] = /^(?=\.?\d)(\d*)(?:\.(\d*?)0*)?\s*([a-z]\S*)$/i.exec(text.trim()) ?? [];
   if (!currency || name?.toLowerCase() !== currency.symbol.toLowerCase()) return null;
   return fraction.length > currency.decimals ? null : String(BigInt(whole + fraction.padEnd(currency.decimals, "0")));

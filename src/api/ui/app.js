@@ -61,6 +61,11 @@ const SECTIONS = [
 /** @type {{status: Api["Status"], health: Api["Health"], at: number} | null} */
 let header = null;
 let needsLogin = false;
+/**
+ * Why the last token was refused.
+ * @type {unknown}
+ */
+let loginEnd = null;
 /** @type {{section?: (typeof SECTIONS)[number], page?: Page, view?: () => Child, at?: number, error?: unknown}} */
 let shown = {};
 
@@ -95,13 +100,13 @@ async function loadHeader() {
   const [wasKnown, member] = [api.me !== null, api.otherMember()];
   try {
     const status = await api.status();
-    setCurrency(status.currency ?? status.unit);
+    setCurrency(status);
     const [health] = await Promise.all([api.get("/health"), api.identify()]);
     [header, needsLogin] = [{ status, health, at: Date.now() }, false];
     if (!wasKnown || member !== api.otherMember()) reloadPage();
   } catch (error) {
-    if (api.isUnauthorized(error)) logOut();
-    else if (!header) shown.error = error;
+    if (!api.isUnauthorized(error)) shown.error = header ? shown.error : error;
+    else if (!api.followOtherTabs()) logOut(api.hasToken() ? error : null);
   }
 }
 
@@ -115,8 +120,10 @@ async function loadPage() {
   }
 }
 
-function logOut() {
-  api.setToken("");
+/** @param {unknown} cause */
+function logOut(cause) {
+  api.logOut();
+  loginEnd = cause;
   [header, needsLogin, lastList] = [null, true, null];
   open();
 }
@@ -183,7 +190,7 @@ function topBar() {
     autocomplete: "off",
   });
   const caller = api.hasToken()
-    ? [h("bdi.dim", {}, api.me?.name), h("button", { onclick: () => (logOut(), reloadAll()) }, "Log out")]
+    ? [h("bdi.dim", {}, api.me?.name), h("button", { onclick: () => (logOut(null), reloadAll()) }, "Log out")]
     : link("#/login", "Log in");
   const zone = h(
     "button.quiet.zone",
@@ -220,18 +227,17 @@ function loginForm() {
       if (token.replace(/\W/g, "").includes("ciro_j_"))
         throw new api.Refusal({ detail: "This is an invitation. Run `ciro login` with it, and then `ciro ui`." });
       if (!token.trim()) throw new api.Refusal({ detail: "Run `ciro ui`, or paste a token." });
-      api.setToken(token.replace(/[^!-~]/g, ""));
-      await api.identify().catch((error) => (api.setToken(""), Promise.reject(error)));
-      if (!api.me?.token) throw (api.setToken(""), new api.Refusal({ detail: "the token is not valid" }));
+      await api.logIn(token.replace(/[^!-~]/g, ""));
+      loginEnd = null;
       needsLogin = false;
       if (location.hash === "#/login") location.hash = "#/";
     });
-  const refusal = refusalOf("login");
+  const refusal = refusalOf("login") ?? loginEnd;
   const command = h("code", {}, "ciro-coordinator --local token create --name me --can operate,submit --expires 12h");
   const inputs = [
     field("Token", "token", { type: "password", autofocus: true }),
     h("button.primary", {}, "Log in"),
-    refusal && problem(refusal),
+    !!refusal && problem(refusal),
   ];
   return h(
     "div.login",

@@ -26,17 +26,7 @@ export function clusterPage({ leader }) {
     return () => {
       // The header is asked more often, so it knows first.
       const leaderId = cluster.leader_id && leader();
-      /** @param {Api["Member"]} member */
-      const role = ({ id, dead, voter, silent_ms }) =>
-        id === leaderId
-          ? "leader"
-          : dead
-            ? "dead"
-            : (silent_ms ?? 0) > SILENT_MS
-              ? "silent"
-              : voter
-                ? "follower"
-                : "learner";
+      const role = (/** @type {Api["Member"]} */ member) => roleOf(member, leaderId, cluster.node_id);
       const [voters, dead] = [
         cluster.voters.length,
         cluster.members.filter((it) => it.voter && ["dead", "silent"].includes(role(it))).length,
@@ -77,6 +67,11 @@ export function clusterPage({ leader }) {
               empty: "This node has seen no leader yet.",
             }),
             note(`As node ${short(cluster.node_id)} saw them since it started.`),
+            cluster.handed_over?.detail &&
+              note(
+                `It gave leadership to ${short(cluster.handed_over.to)} ${ago(cluster.handed_over.at)}: `,
+                cluster.handed_over.detail,
+              ),
           ),
         ),
       ];
@@ -84,6 +79,28 @@ export function clusterPage({ leader }) {
   }
   return { title: "Cluster", load };
 }
+
+/**
+ * A member counts as answering only if its last answer is known, and recent.
+ * @param {Api["Member"]} member
+ * @param {Maybe<string>} leaderId
+ * @param {string} ownId
+ */
+function roleOf({ id, dead, voter, silent_ms }, leaderId, ownId) {
+  if (id === leaderId) return "leader";
+  if (id !== ownId && dead) return "dead";
+  if (id !== ownId && (silent_ms ?? Infinity) > SILENT_MS) return "silent";
+  return voter ? "follower" : "learner";
+}
+
+/** @param {Api["Storage"]} storage */
+const isFull = (storage) => storage.free_bytes < storage.min_free_bytes;
+
+/** @param {Api["Storage"]} storage */
+const disk = (storage) => [
+  `${bytes(storage.used_bytes)} used, ${bytes(storage.free_bytes)} free`,
+  isFull(storage) && h("div", {}, state("unhealthy", "full, so it cannot lead")),
+];
 
 /**
  * @param {Api["Member"]} member
@@ -106,14 +123,22 @@ function memberCard({ id, address, api_url, lag, silent_ms, storage, newest_leve
         "Log",
         lag == null ? "unknown" : lag === 0 ? "complete" : `${count(lag)} ${lag === 1 ? "entry" : "entries"} behind`,
       ],
-      ["Last seen", role === "leader" ? "now" : silent_ms == null ? "unknown" : `${duration(silent_ms)} ago`],
-      ["Disk", storage ? `${bytes(storage.used_bytes)} used, ${bytes(storage.free_bytes)} free` : "unknown"],
+      [
+        "Last seen",
+        role === "leader" || id === cluster.node_id
+          ? "now"
+          : silent_ms == null
+            ? "unknown"
+            : `${duration(silent_ms)} ago`,
+      ],
+      ["Disk", storage ? disk(storage) : "unknown"],
       ["Sync", storage && `${duration(storage.sync_p50_us / 1000)}, p99 ${duration(storage.sync_p99_us / 1000)}`],
       ["API", api_url && link(`${api_url}/#/cluster`, api_url)],
       ["Mesh", h("span.id", {}, address.split("/p2p/")[0])],
       ["Feature level", newest_level != null && newest_level > cluster.feature_level && `${newest_level} is possible`],
     ]),
     role === "follower" &&
+      !!cluster.leader_id &&
       h(
         "div.actions",
         {},

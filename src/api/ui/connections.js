@@ -8,15 +8,23 @@ import { action, address, card, facts, foreign, heading, link, note, shortId, st
 
 const ROWS = 20;
 
-/** @returns {Page} */
-export function connectionsPage() {
+/**
+ * @param {Context} context its `letters` and `parked` are the cursors of these lists
+ * @returns {Page}
+ */
+export function connectionsPage({ query }) {
+  /** @type {Api["DeadLetter"] | null} */
+  let replayed = null;
+  const replay = async (/** @type {string} */ id) =>
+    (replayed = await send("POST", "/kafka/dead-letter-queue/{id}/replay", { id }));
+
   async function load() {
     const callbacks = (/** @type {string} */ callback) => get("/jobs", { callback, order: "newest", limit: 5 });
     const [kafka, letters, chain, parked, history, waiting, givenUp] = await Promise.all([
       get("/kafka/status"),
-      get("/kafka/dead-letter-queue", { limit: ROWS }),
+      get("/kafka/dead-letter-queue", { limit: ROWS, cursor: query.letters }),
       get("/blockchain/status"),
-      get("/blockchain/dead-letter-queue", { limit: ROWS }),
+      get("/blockchain/dead-letter-queue", { limit: ROWS, cursor: query.parked }),
       get("/history/status"),
       callbacks("waiting"),
       callbacks("given_up"),
@@ -31,18 +39,44 @@ export function connectionsPage() {
         historyCard(history),
         callbacksCard([...givenUp.jobs, ...waiting.jobs]),
       ),
-      letters.size > 0 &&
-        card("Dead letters", table(LETTERS, letters.entries, { key: (letter) => letter.id }), rest(letters)),
+      (letters.size > 0 || replayed) &&
+        card(
+          "Dead letters",
+          replayed &&
+            h(
+              "p",
+              { role: "status" },
+              `Dead letter ${replayed.id} was sent back to ${replayed.topic}. `,
+              "If it fails again, it returns at the end of the list with a new number.",
+            ),
+          table(letterColumns(replay), letters.entries, { key: (letter) => letter.id, empty: "None is left here." }),
+          pages(letters, query, "letters"),
+        ),
       parked.size > 0 &&
-        card("Parked stages of settlement", table(STAGES, parked.entries, { key: (stage) => stage.id }), rest(parked)),
+        card(
+          "Parked stages of settlement",
+          table(STAGES, parked.entries, { key: (stage) => stage.id, empty: "None is left here." }),
+          pages(parked, query, "parked"),
+        ),
     ];
   }
   return { title: "Connections", load };
 }
 
-/** @param {{size: number, entries: unknown[]}} list */
-const rest = ({ size, entries }) =>
-  size > entries.length && note(`These are the first ${entries.length} of ${count(size)}.`);
+/**
+ * @param {{size: number, entries: unknown[], next_cursor?: Maybe<string>}} list
+ * @param {Record<string, string>} query
+ * @param {string} name that of the list's cursor in the query
+ */
+function pages({ size, entries, next_cursor }, query, name) {
+  if (size === entries.length) return null;
+  const to = (/** @type {Maybe<string>} */ cursor) => address("connections", { ...query, [name]: cursor });
+  return note(
+    `These are ${entries.length} of ${count(size)}, the oldest first. `,
+    query[name] && [link(to(null), "First page"), " "],
+    next_cursor && link(to(next_cursor), "Next page"),
+  );
+}
 
 /**
  * @param {string} name
@@ -131,11 +165,26 @@ function callbacksCard(jobs) {
   );
 }
 
-/** @type {Column<Api["DeadLetter"]>[]} */
-const LETTERS = [
-  { name: "Record", cell: ({ topic, partition, offset }) => h("span.id.clip", {}, `${topic}/${partition}/${offset}`) },
-  { name: "Reason", kind: "text", cell: (letter) => [h("b", {}, words(letter.code)), ": ", foreign(letter.message)] },
-  { name: "When", kind: "number", cell: (letter) => ago(letter.failed_at) },
+/** @type {(replay: (id: string) => Promise<unknown>) => Column<Api["DeadLetter"]>[]} */
+const letterColumns = (replay) => [
+  { name: "Number", cell: (letter) => letter.id },
+  {
+    name: "Record",
+    kind: "extra",
+    cell: ({ topic, partition, offset }) => h("span.id.clip", {}, `${topic}/${partition}/${offset}`),
+  },
+  {
+    name: "Reason",
+    kind: "text",
+    cell: ({ code, message, attempts, replaying }) => [
+      h("b", {}, words(code)),
+      ": ",
+      foreign(message),
+      attempts > 1 && h("div.dim", {}, `It has failed ${count(attempts)} times.`),
+      replaying && h("div.dim", {}, "It is being sent back to its topic."),
+    ],
+  },
+  { name: "First failed", kind: "number", cell: (letter) => ago(letter.failed_at) },
   {
     name: "Actions",
     kind: "number",
@@ -143,9 +192,7 @@ const LETTERS = [
       h(
         "div.actions",
         {},
-        action("Replay", ["operate"], () => send("POST", "/kafka/dead-letter-queue/{id}/replay", { id }), {
-          key: `replay ${id}`,
-        }),
+        action("Replay", ["operate"], () => replay(id), { key: `replay ${id}` }),
         action("Drop", ["operate"], () => send("DELETE", "/kafka/dead-letter-queue/{id}", { id }), {
           key: `drop letter ${id}`,
           question: `Drop dead letter ${id}? Its record will not become a job.`,
@@ -156,6 +203,7 @@ const LETTERS = [
 
 /** @type {Column<Api["ParkedStage"]>[]} */
 const STAGES = [
+  { name: "Number", cell: (stage) => stage.id },
   { name: "Job", cell: (stage) => shortId(stage.job_id, "jobs") },
   { name: "Stage", cell: (stage) => stage.stage },
   { name: "Reason", kind: "text", cell: (stage) => foreign(stage.reason) },

@@ -127,14 +127,21 @@ export const reason = (code) => REASONS[code] ?? words(code);
  * Whether jobs that wait for this reason need a person.
  * @param {string} code
  */
-export const isStuck = (code) => ["no_workers", "no_worker_fits", "price_too_low", "balance_low"].includes(code);
+export const isStuck = (code) =>
+  ["no_workers", "no_worker_fits", "no_worker_available", "worker_silent", "price_too_low", "balance_low"].includes(
+    code,
+  );
 
 /**
- * Rows as CSV. A spreadsheet would run a text that begins like a formula, so such a text gets a leading apostrophe.
- * @param {Maybe<string | number>[][]} rows
+ * A spreadsheet would run a text that begins like a formula, so such a text gets an apostrophe. In many countries a cell
+ * can also begin after a semicolon.
+ * @param {Maybe<string | number>} value
  */
-export function csv(rows) {
-  const cell = (/** @type {Maybe<string | number>} */ value) =>
-    typeof value === "string" ? `"${value.replace(/^\s*[=+\-@\t\r]/, "'$&").replaceAll('"', '""')}"` : `${value ?? ""}`;
-  return rows.map((row) => `${row.map(cell).join(",")}\r\n`).join("");
+function csvCell(value) {
+  const text = `${value ?? ""}`;
+  if (/^[\d.]*$/.test(text)) return text;
+  return `"${text.replace(/(?<=^|[;\t\r\n])(?=[\s"]*[=+\-@＝＋－＠])/g, "'").replaceAll('"', '""')}"`;
 }
+
+/** @param {Maybe<string | number>[][]} rows */
+export const csv = (rows) => rows.map((row) => `${row.map(csvCell).join(",")}\r\n`).join("");

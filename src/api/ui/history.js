@@ -1,6 +1,6 @@
 // Statistics from the database: jobs by day or hour, and by type, client, worker or error.
 
-import { amount } from "./amounts.js";
+import { amount, decimal, onlyBalancesPay, symbol } from "./amounts.js";
 import { Refusal, get, optional } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
@@ -25,7 +25,10 @@ const RANGES = {
  * @returns {Page}
  */
 export function historyPage({ query }) {
-  const [by, range] = [GROUPS.includes(query.by) ? query.by : "type", query.range in RANGES ? query.range : "month"];
+  const [by, range] = [
+    GROUPS.includes(query.by) ? query.by : "type",
+    Object.hasOwn(RANGES, query.range) ? query.range : "month",
+  ];
   const { step, ms, steps } = RANGES[range];
 
   async function load() {
@@ -50,7 +53,7 @@ export function historyPage({ query }) {
     const label = (/** @type {number} */ at) =>
       step === "day" ? new Date(at).toISOString().slice(0, 10) : `${new Date(at).toISOString().slice(11, 16)} UTC`;
     return () => [
-      heading("History", h("button", { onclick: () => saveCsv(by, groups.rows) }, "Save as CSV")),
+      heading("History", h("button", { onclick: () => saveCsv(by, since, groups) }, "Save as CSV")),
       tabs(
         "Time",
         Object.entries(RANGES).map(([key, { name }]) => [name, address("history", { by, range: key }), key === range]),
@@ -71,7 +74,7 @@ export function historyPage({ query }) {
         null,
         table(columns(by, since), groups.rows.slice(0, ROWS), {
           key: (row) => `${row.name}`,
-          empty: "No job has ended in this time.",
+          empty: by === "error" ? "No job has ended with an error in this time." : "No job has ended in this time.",
         }),
         note(
           `Complete until ${time(groups.complete_until)}.`,
@@ -115,7 +118,7 @@ function columns(by, since) {
     {
       name: sentence(by),
       kind: "text",
-      cell: (row) => toJobs(row, "ended", row.name ? foreign(by === "worker" ? short(row.name) : row.name) : "none"),
+      cell: (row) => toJobs(row, "ended", label(row, by)),
     },
     {
       name: "Completed",
@@ -130,24 +133,51 @@ function columns(by, since) {
     },
     { name: "Mean wait", kind: "number.extra", cell: (row) => duration(row.wait_ms_mean) },
     { name: "Mean run", kind: "number.extra", cell: (row) => duration(row.run_ms_mean) },
-    { name: "Price", kind: "number", cell: (row) => amount(row.price) },
+    ...(onlyBalancesPay() ? BOOKED : [PRICE]),
   ];
 }
 
+/** @type {Column<Row>} */
+const PRICE = { name: "Price", kind: "number", cell: (row) => amount(row.price) };
+
+/**
+ * The jobs of a client without a balance have prices, but cost nothing.
+ * @type {Column<Row>[]}
+ */
+const BOOKED = [
+  { ...PRICE, name: "At workers' prices" },
+  { name: "Paid", kind: "number", cell: (row) => amount(row.from_balances) ?? "see the statements" },
+];
+
+/**
+ * @param {Row} row
+ * @param {string} by
+ */
+function label({ name, worker_name }, by) {
+  if (!name) return "none";
+  return by === "worker" ? [foreign(worker_name), " ", h("span.id", {}, short(name))] : foreign(name);
+}
+
+const COUNTS = /** @type {const} */ (["completed", "failed", "cancelled", "wait_ms_mean", "run_ms_mean", "run_ms_max"]);
+
 /**
  * @param {string} by
- * @param {Row[]} rows
+ * @param {string} since
+ * @param {Api["HistoryStats"]} stats
  */
-function saveCsv(by, rows) {
-  const fields = /** @type {const} */ ([
-    "completed",
-    "failed",
-    "cancelled",
-    "wait_ms_mean",
-    "run_ms_mean",
-    "run_ms_max",
-    "price",
+function saveCsv(by, since, { rows, complete_until }) {
+  const hasNames = by === "worker";
+  const head = [by, ...(hasNames ? ["worker_name"] : []), ...COUNTS];
+  const cells = (/** @type {Row} */ row) => [
+    row.name,
+    ...(hasNames ? [row.worker_name] : []),
+    ...COUNTS.map((field) => row[field]),
+    ...[row.price, row.from_balances].map(decimal),
+  ];
+  const text = csv([
+    [...head, "price", "from_balances", "currency", "since", "complete_until"],
+    ...rows.map((row) => [...cells(row), symbol(), since, complete_until]),
   ]);
-  const text = csv([[by, ...fields], ...rows.map((row) => [row.name, ...fields.map((field) => row[field])])]);
-  save(URL.createObjectURL(new Blob(["\ufeff", text], { type: "text/csv" })), `jobs-by-${by}.csv`);
+  const name = `jobs-by-${by}-since-${since.slice(0, 10)}.csv`;
+  save(URL.createObjectURL(new Blob(["\ufeff", text], { type: "text/csv" })), name);
 }

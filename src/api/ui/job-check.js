@@ -16,7 +16,7 @@ const STATES = {
 const workers = (ids) => ids.length > 0 && ids.map((id) => [shortId(id, "workers"), " "]);
 
 /** @param {Job} job */
-export function checkCard({ check }) {
+export function checkCard({ check, free }) {
   if (!check) return null;
   const { lot } = check;
   return card(
@@ -26,7 +26,7 @@ export function checkCard({ check }) {
       ["Judge", check.type],
       ["Lot", lot && `${lot.sample} of its ${lot.results} ${lot.results === 1 ? "result" : "results"} confirmed`],
       ["Checked by", workers(lot?.checkers ?? [])],
-      ["Cost of the lot's checks", lot && amount(lot.cost)],
+      ["Cost of the lot's checks", lot && !free && amount(lot.cost)],
       ["Check of this result", lot?.check && shortId(lot.check, "jobs")],
       ["Rejected results of", workers(check.rejected_workers)],
     ]),

@@ -321,14 +321,15 @@ function details(job) {
     ["Trusted worker", job.worker_id && (job.worker_trusted ? "yes" : "no")],
     ["Checks job", job.check_of && shortId(job.check_of, "jobs")],
     ["Redundancy", job.redundancy > 1 && `${job.redundancy} workers`],
-    ["Owed", amount(job.owed)],
+    ["Owed", job.free ? "nothing: the job is free, because no balance pays for it" : amount(job.owed)],
     ["Tokens", job.tokens && `${job.tokens.input} in, ${job.tokens.output} out`],
-    ["Metered", job.metered && job.price && `${amount(job.price)} for the whole timeout`],
-    ["Hourly part", job.hourly_part && `${amount(job.hourly_part)} of a bid of ${amount(job.price)}`],
-    ["Time paid for", duration(job.used_ms ?? job.paid_for_ms)],
+    ["Metered", !job.free && job.metered && job.price && `${amount(job.price)} for the whole timeout`],
+    ["Hourly part", !job.free && job.hourly_part && `${amount(job.hourly_part)} of a bid of ${amount(job.price)}`],
+    [job.free ? "Time used" : "Time paid for", duration(job.used_ms ?? job.paid_for_ms)],
     [
       "Bill",
-      job.used_ms != null &&
+      !job.free &&
+        job.used_ms != null &&
         download("Receipt", urlOf("/jobs/{id}/receipt", { id: job.id }), fileName(job, "receipt.json")),
     ],
     ["Highest price", amount(job.max_price)],

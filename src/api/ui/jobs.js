@@ -1,6 +1,6 @@
 // The list of jobs: tabs, filters, groups by reason, and changes to many jobs at once.
 
-import { amount } from "./amounts.js";
+import { cost } from "./amounts.js";
 import { Refusal, get, optional, orNull, send } from "./api.js";
 import { h } from "./dom.js";
 import { ago, between, count, duration, isStuck, reason, several, short, withShortIds, words } from "./format.js";
@@ -118,7 +118,7 @@ export const JOB_COLUMNS = [
   {
     name: "Owed",
     kind: "number.extra",
-    cell: (job) => (job.state === "completed" || job.used_ms != null) && amount(job.owed),
+    cell: (job) => (job.state === "completed" || job.used_ms != null) && cost(job),
   },
   {
     name: "Time",
@@ -211,7 +211,7 @@ function isInUse() {
  * @returns {Page}
  */
 export function jobsPage({ query, draw }) {
-  const tab = query.tab in TABS ? query.tab : "running";
+  const tab = Object.hasOwn(TABS, query.tab) ? query.tab : "running";
   const filter = Object.fromEntries(FILTERS.filter((name) => query[name]).map((name) => [name, query[name]]));
   const params = { ...filter, state: TABS[tab].state };
   /** @type {Set<string>} */

@@ -4,9 +4,10 @@ import { amount } from "./amounts.js";
 import { can, get, me, optional, orNull } from "./api.js";
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
-import { ago, count, dated, duration, isStuck, reason, sentence, several, withShortIds } from "./format.js";
+import { ago, count, dated, duration, isStuck, reason, sentence, several, short, withShortIds } from "./format.js";
 import { JOB_COLUMNS, endedJobs, failureOf, groupAddress, raisedCalls } from "./jobs.js";
 import { address, card, foreign, heading, link, note, state, table, tabs } from "./parts.js";
+import { failingText } from "./worker-failures.js";
 
 const SERIES =
   "jobs_completed_total,jobs_failed_total,jobs_pending,jobs_running,job_wait_p50_seconds,job_wait_p95_seconds,raft_term";
@@ -56,12 +57,14 @@ async function visibleBalances() {
 export function overviewPage({ query }) {
   const range = Object.hasOwn(RANGES, query.range) ? query.range : "day";
   async function load() {
-    const [status, health, summary, failed, balances] = await Promise.all([
+    const [status, health, summary, failed, balances, letters, failures] = await Promise.all([
       get("/status"),
       get("/health"),
       get("/jobs/summary"),
       endedJobs({ state: "failed" }, 10),
       visibleBalances(),
+      can("read") ? get("/kafka/dead-letter-queue", { limit: 1 }) : null,
+      can("read") ? get("/workers/failures") : null,
     ]);
     const step = Math.max(10, Math.ceil(Math.min(status.uptime_secs, RANGES[range]) / POINTS));
     const from = new Date(Date.parse(status.started_at) + (status.uptime_secs - RANGES[range]) * 1000).toISOString();
@@ -72,7 +75,12 @@ export function overviewPage({ query }) {
     return () => [
       heading("Overview"),
       tiles(can("read") ? status.jobs : summary.counts, can("read") ? status.workers : null),
-      attention(health, summary),
+      attention([
+        ...ofNodes(health),
+        letters && ofLetters(letters),
+        ...(failures ? ofWorkers(status.workers, failures.failing) : []),
+        ...ofJobs(summary),
+      ]),
       balances.length > 0 && card("Balances", table(BALANCES, balances, { key: (balance) => balance.client })),
       series &&
         tabs(
@@ -107,22 +115,70 @@ function tiles(jobs, workers) {
   );
 }
 
+/** @param {Child[]} items */
+function attention(items) {
+  const list = items.some(Boolean) && h("ul.attention", {}, items);
+  return card("Needs attention", list || note(state("healthy", "Nothing needs attention.")));
+}
+
+/** @type {(sign: Child, href: Maybe<string>, text: string, when?: Child) => Element} */
+const item = (sign, href, text, when) =>
+  h("li", {}, sign, href ? link(href, text) : h("span", {}, text), h("span.dim", {}, when));
+
 /**
+ * A client gets no details, and is told only what keeps the node from serving it.
  * @param {Api["Health"]} health
- * @param {Api["JobSummary"]} summary
  */
-function attention(health, summary) {
-  /** @type {(sign: Child, href: Maybe<string>, text: string, when?: Child) => Element} */
-  const item = (sign, href, text, when) =>
-    h("li", {}, sign, href ? link(href, text) : h("span", {}, text), h("span.dim", {}, when));
+function ofNodes(health) {
   const ill = Object.entries(health.components).filter(
-    ([, { status, detail }]) => detail && ["degraded", "unhealthy"].includes(status),
+    ([, { status, detail }]) => status === "unhealthy" || (status === "degraded" && detail),
   );
-  const items = [
-    ...(me?.warning ? [item(state("degraded", "token"), null, sentence(me.warning))] : []),
+  return [
+    me?.warning && item(state("degraded", "token"), null, sentence(me.warning)),
     ...ill.map(([name, { status, detail }]) =>
-      item(state(status, name), can("read") ? (PAGE_OF_COMPONENT[name] ?? "#/cluster") : null, withShortIds(detail)),
+      item(
+        state(status, name),
+        can("read") ? (PAGE_OF_COMPONENT[name] ?? "#/cluster") : null,
+        withShortIds(detail) || "This node is unhealthy. Tell the cluster's operator.",
+      ),
     ),
+  ];
+}
+
+/** @param {Api["DeadLetterList"]} letters */
+const ofLetters = ({ size, last_failed_at }) =>
+  size > 0 &&
+  item(
+    state("failed", "kafka"),
+    "#/connections",
+    `${several(size, "dead letter")} to replay or drop`,
+    last_failed_at && `last ${ago(last_failed_at)}`,
+  );
+
+/**
+ * @param {Record<string, number>} counts
+ * @param {Api["FailingWorker"][]} failing
+ */
+const ofWorkers = ({ unhealthy }, failing) => [
+  unhealthy > 0 &&
+    item(
+      state("unhealthy", "workers"),
+      address("workers", { state: "unhealthy" }),
+      several(unhealthy, "unhealthy worker"),
+    ),
+  ...failing.map((worker) =>
+    item(
+      state("failed", "worker"),
+      `#/workers/${worker.worker_id}`,
+      `${worker.worker_name ?? short(worker.worker_id)} ${failingText(worker)}`,
+      `last ${ago(worker.last_failed_at)}`,
+    ),
+  ),
+];
+
+/** @param {Api["JobSummary"]} summary */
+function ofJobs(summary) {
+  return [
     ...summary.waiting
       .filter((group) => isStuck(group.reason))
       .slice(0, 5)
@@ -154,10 +210,6 @@ function attention(health, summary) {
         ]
       : []),
   ];
-  return card(
-    "Needs attention",
-    items.length ? h("ul.attention", {}, items) : note(state("healthy", "Nothing needs attention.")),
-  );
 }
 
 /**

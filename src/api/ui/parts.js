@@ -2,14 +2,14 @@
 
 import { Refusal, can, hasToken, request } from "./api.js";
 import { h } from "./dom.js";
-import { short, words } from "./format.js";
+import { short, withShortIds, words } from "./format.js";
 
 /** The sign and the colour of each state. Red is for what needs a person. */
 const STATES = Object.entries({
   "● blue": "running assigned busy leader",
   "✓ good": "completed healthy online connected won valid done delivered settled agreed",
   "✕ bad": "failed raised unhealthy dead down banned given_up parked",
-  "▲ warn": "degraded draining silent paused connecting worker_lost lease_expired deadline_passed outvoted",
+  "▲ warn": "degraded draining drained silent paused connecting worker_lost lease_expired deadline_passed outvoted",
   "⊘ dim": "cancelled disabled offline revoked expired declined",
 });
 
@@ -118,8 +118,17 @@ export function table(columns, rows, { key, empty } = {}) {
   const head = columns.map(({ name, kind }) => h(`th.${kind ?? ""}`, { scope: "col" }, name));
   const cells = (/** @type {Row} */ row) =>
     columns.map(({ name, cell, kind }) => h(`td.${kind ?? ""}`, { "data-name": name }, cell(row)));
-  const body = rows.map((row) => h("tr", { key: key?.(row) }, cells(row)));
+  const body = rows.map((row) => withRefusalsBelow(h("tr", { key: key?.(row) }, cells(row))));
   return h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body));
+}
+
+/**
+ * The cell of a button has no room for a sentence, so its refusal moves to a row of its own.
+ * @param {Element} row
+ */
+function withRefusalsBelow(row) {
+  const refusals = [...row.querySelectorAll(".problem")];
+  return [row, refusals.length > 0 && h("tr.refusal", {}, h("td.text", { colspan: row.children.length }, refusals))];
 }
 
 /**
@@ -141,7 +150,7 @@ export function bar(part, whole, label) {
 /** @param {unknown} error */
 export function problem(error) {
   const { detail, hint } = error instanceof Refusal ? error.problem : { detail: "The node does not answer.", hint: "" };
-  return h("p.problem", { role: "alert" }, detail, hint && h("span.dim", {}, ` ${hint}`));
+  return h("p.problem", { role: "alert" }, detail && withShortIds(detail), hint && h("span.dim", {}, ` ${hint}`));
 }
 
 /**
@@ -220,7 +229,9 @@ export function action(label, rights, work, { question, key = label } = {}) {
     title,
     "aria-busy": `${actions.get(key) === "runs"}`,
   };
-  return [h("button", { ...attributes, onclick: () => act(key, ask) }, label), refusal && problem(refusal)];
+  // The second half of a double click would hit the button that has taken this one's place.
+  const onclick = (/** @type {Event} */ event) => /** @type {UIEvent} */ (event).detail < 2 && act(key, ask);
+  return [h("button", { ...attributes, onclick }, label), refusal && problem(refusal)];
 }
 
 /**

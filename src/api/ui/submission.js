@@ -1,6 +1,6 @@
 // Turns the values of the form into a submission, and a submission back into such values.
 
-import { amount, symbol, toUnits } from "./amounts.js";
+import { exactAmount, symbol, toUnits } from "./amounts.js";
 import { Refusal, send } from "./api.js";
 import { bytes } from "./format.js";
 
@@ -92,7 +92,10 @@ export function otherFields(values) {
   const { type, image, args = "", env = "", max_price, tags, trust } = values;
   if (!type) throw invalid("type", "Choose the type of the job.");
   if (max_price && toUnits(max_price) === null)
-    throw invalid("max_price", `Write a whole number${symbol() ? `, or an amount such as 0.5 ${symbol()}` : ""}.`);
+    throw invalid(
+      "max_price",
+      symbol() ? `Write an amount with its unit, such as 0.5 ${symbol()}.` : "Write a whole number.",
+    );
   if (lines(env).some((line) => !line.includes("="))) throw invalid("env", "Write each variable as NAME=value.");
   const offered = Object.entries(values).flatMap(([name, value]) =>
     name.startsWith("env.") && value ? [`${name.slice(4)}=${value}`] : [],
@@ -171,7 +174,7 @@ export function valuesOf(submission) {
     timeout_secs: `${timeout_secs}s`,
     args: argsFit && args?.join("\n"),
     tags: tagsFit && tags?.join(", "),
-    max_price: max_price && (toUnits(`${amount(max_price)}`) === max_price ? amount(max_price) : max_price),
+    max_price: max_price && (symbol() ? exactAmount(max_price) : max_price),
     trust: trusted ? "trusted" : rest.check && "check",
     more: JSON.stringify(more, null, 1),
     ...(envFits && Object.fromEntries(Object.entries(env ?? {}).map(([name, value]) => [`env.${name}`, value]))),

@@ -4,7 +4,7 @@ import { amount } from "./amounts.js";
 import { get, optional, orNull, send } from "./api.js";
 import { h } from "./dom.js";
 import { ago, bytes, count, duration, several, short, time, words } from "./format.js";
-import { JOB_COLUMNS, endedJobs } from "./jobs.js";
+import { JOB_COLUMNS } from "./jobs.js";
 import {
   action,
   address,
@@ -17,10 +17,10 @@ import {
   link,
   note,
   shortId,
-  state,
   table,
 } from "./parts.js";
-import { place, slots, trust, types } from "./workers.js";
+import { failedAttempts, failingText } from "./worker-failures.js";
+import { place, slots, trust, types, workerState } from "./workers.js";
 
 const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Owed"].includes(name));
 
@@ -30,8 +30,9 @@ const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Owed"].includes(na
  */
 export function workerPage({ id }) {
   const page = { title: `Worker ${short(id)}`, load };
+  const failuresCard = failedAttempts();
   async function load() {
-    const [worker, health, earnings, history, running, failed] = await Promise.all([
+    const [worker, health, earnings, history, running, failures, status] = await Promise.all([
       get("/workers/{id}", { id }),
       get("/workers/{id}/health", { id }),
       get("/workers/{id}/earnings", { id }),
@@ -39,19 +40,21 @@ export function workerPage({ id }) {
         status.state === "connected" ? optional(get("/history/stats", { by: "worker", name: id })) : null,
       ),
       get("/jobs", { worker: id, state: "assigned,running", order: "oldest", limit: 20 }),
-      endedJobs({ worker: id, state: "failed" }, 5),
+      get("/workers/failures", { worker: id }),
+      get("/status"),
     ]);
     page.title = worker.name ?? page.title;
     const problems = [
       ...health.ailments.map(words),
+      ...failures.failing.map((failing) => `This worker ${failingText(failing)}.`),
       ...worker.unavailable.map(({ type, reason, detail }) => `${type} is ${words(reason)}: ${detail}`),
     ];
-    const change = worker.state === "draining" ? /** @type {const} */ ("resume") : "drain";
+    const change = worker.drained ? /** @type {const} */ ("resume") : "drain";
     const button = action(
       change === "drain" ? "Drain" : "Resume",
       ["operate"],
       () => send("POST", `/workers/{id}/${change}`, { id }),
-      { key: "drain" },
+      { key: "drain", question: worker.drained ? "Let this worker take jobs again?" : undefined },
     );
     const key = (/** @type {Job} */ job) => job.id;
     return () => [
@@ -61,7 +64,7 @@ export function workerPage({ id }) {
           " ",
           h("span.id.dim", {}, short(id)),
           " ",
-          state(worker.state),
+          workerState(worker),
           " ",
           h("span.tag", {}, trust(worker)),
         ],
@@ -78,7 +81,7 @@ export function workerPage({ id }) {
         "div.columns",
         {},
         card("Reserved", reserved(worker)),
-        card("Earnings", earned(worker, earnings, orNull(history)?.rows[0])),
+        card("Earnings", earned(worker, earnings, orNull(history)?.rows[0], !!status.currency)),
         card(worker.trusted ? "Machine" : "Machine, as claimed", machine(worker, health)),
       ),
       card(
@@ -89,14 +92,7 @@ export function workerPage({ id }) {
       h(
         "div.columns.two",
         {},
-        card(
-          "Last failures",
-          table(
-            COLUMNS.filter(({ name }) => !["State", "Client"].includes(name)),
-            failed.jobs,
-            { key, empty: "No job has failed on it." },
-          ),
-        ),
+        failuresCard(failures.attempts, health.reputation.failed),
         reputation(health.reputation),
       ),
     ];
@@ -128,19 +124,27 @@ function reserved(worker) {
  * @param {Api["Worker"]} worker
  * @param {Api["Earnings"]} earnings
  * @param {Maybe<Api["HistoryCount"]>} history
+ * @param {boolean} hasChain
  */
-function earned(worker, { amount: recent, jobs, since, totals }, history) {
+function earned(worker, { amount: recent, jobs, since, totals }, history, hasChain) {
+  const isOnChain = hasChain || totals.paid !== "0" || totals.owed !== "0";
+  const byHand = totals.by_hand;
+  /** @type {[string, Child][]} */
+  const onChain = [
+    ["Owed", amount(totals.owed)],
+    ["Of that parked", totals.parked !== "0" && amount(totals.parked)],
+    ["Unsettled, not paid on chain", amount(totals.unsettled)],
+    ["From credit, owed", amount(byHand?.owed)],
+  ];
   return [
-    totals && [h("p.figure", {}, amount(totals.paid)), note("paid on chain, before the contract's fee")],
+    h("p.figure", {}, amount(isOnChain ? totals.paid : (byHand?.owed ?? "0"))),
+    note(isOnChain ? "paid on chain, before the contract's fee" : "owed from clients' credit, to be paid by hand"),
     facts([
-      ["Owed", amount(totals?.owed)],
-      ["Of that parked", totals?.parked !== "0" && amount(totals?.parked)],
-      ["Held for checks", amount(totals?.held)],
-      ["Unsettled, not paid on chain", amount(totals?.unsettled)],
-      ["From credit, owed", amount(totals?.by_hand?.owed)],
-      ["From credit, paid by hand", amount(totals?.by_hand?.paid)],
-      ["Recent jobs", since ? `${amount(recent)} for ${several(jobs, "job")} since ${time(since)}` : "none"],
-      ["In the history", history && `${amount(history.price)} for ${several(history.completed, "job")}`],
+      ...(isOnChain ? onChain : []),
+      ["Paid by hand", amount(byHand?.paid)],
+      ["Held for checks", totals.held !== "0" && amount(totals.held)],
+      ["Prices of recent jobs", since ? `${amount(recent)} for ${several(jobs, "job")} since ${time(since)}` : "none"],
+      ["Prices in the history", history && `${amount(history.price)} for ${several(history.completed, "job")}`],
       ["Paid to", worker.payout_address ? h("span.id", {}, worker.payout_address) : "no account"],
     ]),
   ];

@@ -27,10 +27,19 @@ export function types({ capabilities, unavailable }) {
 /** @param {Api["Worker"]} worker */
 export const trust = ({ trusted, blocked }) => (trusted ? "trusted" : blocked ? "blocked" : "stranger");
 
+/**
+ * A drained worker stays drained while it is offline, unhealthy or banned.
+ * @param {Api["Worker"]} worker
+ */
+export const workerState = (worker) => [
+  state(worker.state),
+  worker.drained && worker.state !== "draining" && [" ", state("drained")],
+];
+
 /** @type {Column<Api["Worker"]>[]} */
 export const WORKER_COLUMNS = [
   { name: "Worker", cell: (worker) => namedLink(worker.id, worker.name, "workers") },
-  { name: "State", cell: (worker) => state(worker.state) },
+  { name: "State", cell: workerState },
   { name: "Trust", kind: "extra", cell: trust },
   { name: "Slots in use", cell: slots },
   { name: "Job types", kind: "text", cell: (worker) => h("span.clamp", {}, types(worker)) },
