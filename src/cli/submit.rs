@@ -283,7 +283,7 @@ impl JobArgs {
 
     fn sources(&self, spec: &Map<String, Value>) -> Result<Vec<Source>, Failure> {
         let named = self.named();
-        self.extras.warn_of_glob(&named);
+        self.extras.refuse_glob(&named)?;
         if self.reference.is_given() {
             return Ok(vec![]);
         }

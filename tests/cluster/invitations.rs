@@ -119,7 +119,7 @@ async fn a_shared_secret_admits_every_worker_that_has_it_and_no_other() {
         path.display().to_string()
     };
     let (own, other) = (secret("own"), secret("other"));
-    let settings = [("CIRO__CLUSTER__CLOSED", "true"), ("CIRO__CLUSTER__WORKER_SECRET_FILE", own.as_str())];
+    let settings = [("CIRO__CLUSTER__CLOSED", "true"), ("CIRO__CLUSTER__WORKER_SECRET_FILE", &*own.clone().leak())];
     let mut cluster = Cluster::start_with(1, 0, &settings).await;
     let config = |file: &str| format!("[jobs.work]\ncommand = ['cat']\n[network]\nsecret_file = '{file}'\n");
     let stranger = cluster.add_worker_with(&config(&other));

@@ -8,7 +8,6 @@ use serde_json::{Map, Value, json};
 use super::files::content_of;
 use crate::connection::client::Client;
 use crate::error::Failure;
-use crate::terminal::output::say;
 use crate::uploads::tree::Purpose;
 use crate::uploads::upload::Content;
 
@@ -43,26 +42,26 @@ impl Args {
         !self.attachments.is_empty() || !self.shared.is_empty()
     }
 
-    /// Warns of `--attach data/*`, from which a shell makes one attachment and many inputs.
-    pub fn warn_of_glob(&self, inputs: &[PathBuf]) {
+    /// Refuses `--attach data/*`, from which a shell makes one attachment and many inputs.
+    pub fn refuse_glob(&self, inputs: &[PathBuf]) -> Result<(), Failure> {
         let words: Vec<PathBuf> = std::env::args_os().map(PathBuf::from).collect();
         let is_attached = |path: &PathBuf| self.attachments.iter().any(|given| Path::new(given) == path);
         let are_alike =
             |a: &Path, b: &Path| a.parent() == b.parent() && (a.iter().count() > 1 || a.extension() == b.extension());
         let mut pairs = words.iter().zip(words.iter().skip(1));
-        if let Some((first, next)) =
-            pairs.find(|(first, next)| is_attached(first) && inputs.contains(next) && are_alike(first, next))
-        {
-            let (first, next) = (first.display(), next.display());
-            say(&format!(
-                "warning: only {first} is attached, and {next} is an input: --attach takes one file or directory"
-            ));
-        }
+        let glob = pairs.find(|(first, next)| is_attached(first) && inputs.contains(next) && are_alike(first, next));
+        let Some((first, next)) = glob else { return Ok(()) };
+        let (first, next) = (first.display(), next.display());
+        Err(Failure::usage(format!("only {first} would be attached, and {next} would be an input"))
+            .hint(format!("attach their directory, or repeat --attach. If {next} is an input, write --attach={first}")))
     }
 
     /// Adds the variables and secrets to a submission.
     pub fn add_variables(&self, spec: &mut Map<String, Value>) -> Result<(), Failure> {
         for (name, value) in &self.env {
+            if self.env.iter().any(|(other, its_value)| other == name && its_value != value) {
+                return Err(Failure::usage(format!("--env gives {name} two values")).hint("leave one of them out"));
+            }
             super::merge(spec, "env", [(name.as_str(), Some(json!(value)))])?;
         }
         for name in &self.secrets {
