@@ -119,6 +119,10 @@ test("spending belongs to the token's client, amounts have their unit, and a fre
   await sees(page, "the job is free");
   await visit(page, "#/access");
   await sees(page, /100\.00\sEUR for lab/);
+  await page.getByLabel("Name").fill("carol");
+  await page.getByLabel("submit").check();
+  await press(page, "Create token");
+  await sees(page, "No balance pays for its jobs");
   await visit(page, "#/submit");
   await page.getByLabel("Type").fill("sha256");
   await page.getByLabel("Highest price").fill("5");

@@ -1,6 +1,6 @@
 // Tokens, and the newest entries of the audit.
 
-import { exactAmount } from "./amounts.js";
+import { exactAmount, onlyBalancesPay } from "./amounts.js";
 import { Refusal, get, send } from "./api.js";
 import { h } from "./dom.js";
 import { ago, dated, time, withShortIds, words } from "./format.js";
@@ -39,6 +39,10 @@ function target(entry) {
   const place = AMOUNTS.get(entry.action);
   return place ? entry.target.replace(place, (units) => exactAmount(units)) : entry.target;
 }
+
+/** @param {Api["Token"]} token */
+const isFree = ({ prepaid, rights }) =>
+  onlyBalancesPay() && !prepaid && rights.some((right) => ["submit", "admin"].includes(right));
 
 /** @type {Column<Api["Token"]>[]} */
 const TOKENS = [
@@ -107,6 +111,7 @@ export function accessPage({ query }) {
       created && [
         h("pre.whole", {}, created.secret),
         h("div.actions", {}, copyButton(created.secret, "Copy token"), h("span.dim", {}, "It is shown only now.")),
+        isFree(created.token) && note("No balance pays for its jobs, so they are free."),
       ],
     );
   }

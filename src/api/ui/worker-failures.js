@@ -56,7 +56,7 @@ export function failedAttempts() {
       kind: "text",
       cell: (it) => [
         h("span.clamp", {}, cause(it)),
-        link(address(`jobs/${it.job_id}`, { attempt: it.attempt }), `Log of attempt ${it.attempt}`),
+        h("div", {}, link(address(`jobs/${it.job_id}`, { attempt: it.attempt }), `Log of attempt ${it.attempt}`)),
       ],
     },
     { name: "Job is now", kind: "extra", cell: (it) => state(it.job_state) },
