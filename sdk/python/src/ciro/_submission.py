@@ -8,7 +8,6 @@ import json
 import numbers
 import os
 import re
-import warnings
 from collections.abc import Mapping, Sequence
 from fractions import Fraction
 from pathlib import Path
@@ -249,7 +248,7 @@ async def _input_fields(content: Input, uploads: Uploads) -> dict[str, Any]:
     if not isinstance(content, bytes | bytearray | memoryview | str):
         raise TypeError(f"an input is bytes, a text, a Path or a job, not {type(content).__name__}")
     if isinstance(content, str) and len(content) < 4096 and os.path.isfile(content):
-        warnings.warn("an input is the name of a file, and is sent as that text: Path(…) sends the file", stacklevel=1)
+        raise ValueError(f"the input {content!r} is the name of a file: Path(…) sends the file, and .encode() the text")
     data = content.encode() if isinstance(content, str) else bytes(content)
     if len(data) > _INLINE_BYTES:
         return {"input": {"uri": "ciro:", **await uploads.upload(data)}}
