@@ -308,11 +308,7 @@ async fn a_shell_needs_a_sandbox_an_ordinary_account_and_a_closed_cluster() {
     assert!(said(&mut client.client(&with_variable), 0).contains("rate 0.25"));
     let writes =
         ["job", "run", "--type", "sh", "--payload", "mkdir outputs; echo model >outputs/m", "--output-dir", "rr"];
-    let told = said(&mut client.client(&writes), 0);
-    assert!(
-        told.starts_with("warning: the type sh returns only standard output") && told.contains("ciro run"),
-        "{told}"
-    );
+    assert_refused(&mut client.client(&writes), 2, "the type sh returns only standard output");
     let submit = ["job", "submit", "--type", "sh", "--payload", "true"];
     let without_token = run(&mut cluster.local(0, &submit));
     run(&mut cluster.local(0, &["worker", "admission", "open"]));
