@@ -125,6 +125,7 @@ spec:
           env:
             - {"name":"POD_NAMESPACE","valueFrom":{"fieldRef":{"fieldPath":"metadata.namespace"}}}
             - {"name":"CIRO_WORKER__NETWORK__COORDINATORS","value":"ciro-mesh.$(POD_NAMESPACE).svc.cluster.local"}
+            - {"name":"CIRO_WORKER__NETWORK__SECRET_FILE","value":"/app/secret/worker.secret"}
           readinessProbe:
             exec: {command: [test, -e, /var/lib/ciro-worker/worker.json]}
             periodSeconds: 5
@@ -144,6 +145,7 @@ spec:
             - {name: data, mountPath: /var/lib/ciro-worker}
             - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /app/config, readOnly: true}
+            - {name: secret, mountPath: /app/secret, readOnly: true}
       volumes:
         - name: data
           emptyDir:
@@ -153,6 +155,13 @@ spec:
           configMap:
             name: ciro-config
             items: [{key: worker.toml, path: worker.toml}]
+        # Without the nodes' own secret, with which a job could join as a node.
+        - name: secret
+          secret:
+            secretName: ciro-secret
+            items: [{key: worker.secret, path: worker.secret}]
+            defaultMode: 288
+            optional: true
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -212,6 +221,7 @@ spec:
             - {"name":"CIRO__CLUSTER__PEERS","value":"ciro-mesh.$(POD_NAMESPACE).svc.cluster.local"}
             - {"name":"CIRO__CLUSTER__EXPECT","valueFrom":{"configMapKeyRef":{"key":"expect","name":"ciro-config"}}}
             - {"name":"CIRO__CLUSTER__SECRET_FILE","value":"/app/secret/cluster.secret"}
+            - {"name":"CIRO__CLUSTER__WORKER_SECRET_FILE","value":"/app/secret/worker.secret"}
           ports:
             - {name: api, containerPort: 8080}
             - {name: mesh, containerPort: 4001, protocol: TCP}
