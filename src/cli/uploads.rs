@@ -1,5 +1,8 @@
 //! Files on their way into the cluster, and the commands about those that it stores.
 
+mod ciroignore;
+pub(crate) mod credentials;
+pub(crate) mod git;
 pub(crate) mod ignore;
 pub(crate) mod known_digests;
 mod runs;

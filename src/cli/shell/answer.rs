@@ -76,7 +76,7 @@ fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), 
     let keeps_file = |place: &Path| rights.is_target(place) && !removed.contains(place);
     writing::write(&changes, snapshot.time_of_outputs(&changes, now), &keeps_file)?;
     if let Some(products) = &snapshot.selection.products {
-        changes.iter().for_each(|change| _ = products.note(change));
+        products.note(&changes);
     }
     Ok(())
 }

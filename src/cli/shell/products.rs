@@ -10,7 +10,8 @@ use ciro_base::{files, hash};
 
 use super::changes::{Change, Edit};
 use crate::connection::login_file::user_file;
-use crate::uploads::tree::only_git_ignores;
+use crate::uploads::git::ignored_among;
+use crate::uploads::tree::is_excluded;
 
 #[derive(Clone)]
 pub(super) struct Products {
@@ -25,9 +26,20 @@ impl Products {
         Some(Self { here: here.to_owned(), records: cache.join(here.strip_prefix("/").ok()?) })
     }
 
-    /// Records a change that has been made.
-    pub fn note(&self, change: &Change) -> Option<()> {
-        let name = change.local.strip_prefix(&self.here).ok().filter(|name| only_git_ignores(&self.here, name, &[]))?;
+    /// Records changes that have been made.
+    pub fn note(&self, changes: &[Change]) {
+        let made = changes.iter().filter(|change| matches!(change.edit, Edit::MakeDirectory | Edit::Write(_)));
+        let made = Vec::from_iter(made.filter_map(|it| Some((it.local.strip_prefix(&self.here).ok()?, it))));
+        let names = Vec::from_iter(made.iter().map(|(name, _)| *name));
+        let ignored = ignored_among(&self.here, &names).unwrap_or_default();
+        for (name, change) in made {
+            if ignored.contains(name) && !is_excluded(&self.here, name, &[]) {
+                self.record(name, change);
+            }
+        }
+    }
+
+    fn record(&self, name: &Path, change: &Change) -> Option<()> {
         if change.edit == Edit::MakeDirectory {
             return files::make_directory(&self.records.join(name)).ok();
         }

@@ -18,7 +18,7 @@ use super::view::{TREE, View, is_same_version};
 use super::words::quoted;
 use crate::error::Failure;
 use crate::terminal::output::say;
-use crate::uploads::tree::is_private;
+use crate::uploads::credentials::is_private;
 
 /// Make, Snakemake and Python run such files if they find them, and `.ciroignore` decides what the next line sends.
 const RUN_NAMES: [&str; 4] = ["makefile", "gnumakefile", "snakefile", ".ciroignore"];

@@ -17,7 +17,8 @@ use super::reading::{Role, Verb};
 use super::view::View;
 use super::words::quoted;
 use crate::error::Failure;
-use crate::uploads::tree::{Tree, is_private, only_git_ignores};
+use crate::uploads::credentials::has_name;
+use crate::uploads::tree::{Tree, is_excluded};
 
 pub(super) struct Selection {
     pub view: View,
@@ -49,9 +50,9 @@ impl Selection {
         selection.check(names)?;
         selection.check_removed(names, &tree.ignored)?;
         let is_input = |name: &Path| names.inputs.iter().any(|input| name.starts_with(input));
-        let is_expected = |name: &Path| is_cache(name) || is_input(name) && !only_git_ignores(here, name, excluded);
+        let is_expected = |name: &Path| is_cache(name) || is_input(name) && is_excluded(here, name, excluded);
         tree.ignored.retain(|name| words.contains(&name) || names.inputs.contains(name) || !is_expected(name));
-        tree.report_names();
+        tree.report_names(|name| names.inputs.contains(name))?;
         Ok(selection)
     }
 
@@ -60,7 +61,7 @@ impl Selection {
         let entries = BTreeSet::from_iter(self.ignored_by_git.iter().flat_map(|name| products.with_entries(name)));
         tree.ignored.retain(|name| !entries.contains(name));
         for name in entries {
-            if products.has(&name) && only_git_ignores(self.view.here(), &name, &self.excluded) {
+            if products.has(&name) && !is_excluded(self.view.here(), &name, &self.excluded) {
                 self.view.add(&name);
             } else if !self.view.has(&name) {
                 tree.ignored.push(name);
@@ -73,7 +74,7 @@ impl Selection {
         let here = self.view.here();
         let end = here.join(name).canonicalize().unwrap_or_default();
         let tree = Tree::of_names(here, &[], &[&name.to_owned()], &self.excluded).unwrap_or_default();
-        let is_secret = is_private(name) || is_private(end.strip_prefix(here).unwrap_or(&end));
+        let is_secret = has_name(name) || has_name(end.strip_prefix(here).unwrap_or(&end));
         if is_secret || !tree.private.is_empty() || !(end.is_file() || end.is_dir()) {
             return format!("it is private or no regular file, so {ONLY_HERE}");
         } else if let Some(excluded) = self.first_excluded(name).map(shown) {
@@ -93,11 +94,11 @@ impl Selection {
 
     /// The name, or the directory above it, that even `--in` does not send.
     fn first_excluded<'a>(&self, name: &'a Path) -> Option<&'a Path> {
-        let is_excluded = |path: &&Path| {
+        let is_left_out = |path: &&Path| {
             let tree = Tree::of_names(self.view.here(), &[], &[&path.to_path_buf()], &self.excluded);
             path.file_name().is_some() && tree.is_ok_and(|tree| !tree.entries.contains_key(*path))
         };
-        name.ancestors().take_while(is_excluded).last()
+        name.ancestors().take_while(is_left_out).last()
     }
 
     fn check(&self, names: &Names) -> Result<(), Failure> {

@@ -6,14 +6,35 @@
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
+use crate::error::{Failure, Kind, cannot};
+
+/// Each with the first and the last byte of its ranges.
+const CLASSES: [(&str, &[u8]); 12] = [
+    ("[:alnum:]", b"09AZaz"),
+    ("[:alpha:]", b"AZaz"),
+    ("[:blank:]", b"\t\t  "),
+    ("[:cntrl:]", b"\0\x1f\x7f\x7f"),
+    ("[:digit:]", b"09"),
+    ("[:graph:]", b"!~"),
+    ("[:lower:]", b"az"),
+    ("[:print:]", b" ~"),
+    ("[:punct:]", b"!/:@[`{~"),
+    ("[:space:]", b"\t\r  "),
+    ("[:upper:]", b"AZ"),
+    ("[:xdigit:]", b"09AFaf"),
+];
+
 /// One line of a file.
 #[derive(Clone)]
 pub struct Pattern {
     /// The directory below which it applies.
     base: PathBuf,
     parts: Vec<Item<Vec<Item<ByteSet>>>>,
-    is_negated: bool,
+    pub is_negated: bool,
     needs_directory: bool,
+    /// Unlike `*.py`, it spells out a file or a directory.
+    is_specific: bool,
+    has_any_case: bool,
 }
 
 /// Matches any number of elements, as `*` and `**` do, or one.
@@ -30,13 +51,22 @@ struct ByteSet {
 }
 
 pub fn parse(text: &[u8], base: &Path) -> Vec<Pattern> {
-    text.split(|byte| *byte == b'\n').filter_map(|line| Pattern::parse(line, base)).collect()
+    text.split(|byte| b"\r\n".contains(byte)).filter_map(|line| Pattern::parse(line, base)).collect()
 }
 
 /// Also takes a line as a path, as a shell in the directory `from` completes it: `./data`, or an absolute one.
-pub fn parse_typed(text: &[u8], base: &Path, from: &Path) -> Vec<Pattern> {
-    let both = |line| [Pattern::parse(&without_dot(line), base), Pattern::of_path(line, base, from)];
-    text.split(|byte| *byte == b'\n').flat_map(both).flatten().collect()
+pub fn parse_typed(line: &[u8], base: &Path, from: &Path) -> impl Iterator<Item = Pattern> + use<> {
+    [Pattern::parse(&without_dot(line), base), Pattern::of_path(line, base, from)].into_iter().flatten()
+}
+
+/// The pattern that matches only this name.
+pub fn escaped(name: &Path) -> Vec<u8> {
+    let escape = |byte: &u8| b"[]\\ #!*?".contains(byte).then_some(b'\\').into_iter().chain([*byte]);
+    name.as_os_str().as_bytes().iter().flat_map(escape).collect()
+}
+
+pub fn unreadable(path: &Path) -> impl Fn(std::io::Error) -> Failure {
+    move |error| Failure { kind: Kind::Usage, ..cannot("read", path, &error) }
 }
 
 fn without_dot(line: &[u8]) -> Vec<u8> {
@@ -50,20 +80,25 @@ pub fn ignores(patterns: &[Pattern], path: &Path, is_directory: bool) -> Option<
 }
 
 impl Pattern {
+    pub fn sends_by_name(&self) -> bool {
+        self.is_negated && self.is_specific
+    }
+
+    pub fn in_any_case(self) -> Self {
+        Self { has_any_case: true, ..self }
+    }
+
     /// `None` unless the line has a directory, and that is `base` or below it.
     fn of_path(line: &[u8], base: &Path, from: &Path) -> Option<Self> {
-        let (sign, rest) = line.trim_ascii_end().split_at_checked(usize::from(line.starts_with(b"!")))?;
+        let (sign, rest) = without_last_spaces(line).split_at_checked(usize::from(line.starts_with(b"!")))?;
         let path = Path::new(std::ffi::OsStr::from_bytes(rest));
         let parent = from.join(path.parent().filter(|it| !it.as_os_str().is_empty())?).canonicalize().ok()?;
         let name = [sign, b"/", path.file_name()?.as_bytes(), if rest.ends_with(b"/") { b"/" } else { b"" }].concat();
         Self::parse(&name, &parent).filter(|_| parent.starts_with(base))
     }
 
-    fn parse(line: &[u8], base: &Path) -> Option<Self> {
-        let mut line = line.strip_suffix(b"\r").unwrap_or(line);
-        while line.ends_with(b" ") && !line.ends_with(b"\\ ") {
-            line = &line[..line.len() - 1];
-        }
+    pub fn parse(line: &[u8], base: &Path) -> Option<Self> {
+        let line = without_last_spaces(line);
         if line.is_empty() || line.starts_with(b"#") {
             return None;
         }
@@ -77,18 +112,39 @@ impl Pattern {
         if matches!(parts.last(), Some(Item::Any)) {
             parts.push(Item::One(vec![Item::Any]));
         }
-        Some(Self { base: base.to_owned(), parts, is_negated, needs_directory })
+        let is_specific = line.split(|byte| *byte == b'/').any(|part| !part.is_empty() && !part.contains(&b'*'));
+        Some(Self { base: base.to_owned(), parts, is_negated, needs_directory, is_specific, has_any_case: false })
     }
 
-    fn matches(&self, path: &Path, is_directory: bool) -> bool {
+    pub fn matches(&self, path: &Path, is_directory: bool) -> bool {
+        let has = |set: &ByteSet, byte: &u8| set.has(*byte, self.has_any_case);
+        // The last part of the path rules out most patterns.
+        if let (Some(Item::One(items)), Some(name)) = (self.parts.last(), path.file_name())
+            && !matches_all(items, name.as_bytes(), has)
+        {
+            return false;
+        }
         let Ok(below) = path.strip_prefix(&self.base) else { return false };
         let names: Vec<&[u8]> = below.iter().map(|name| name.as_bytes()).collect();
-        let has = |set: &ByteSet, byte: &u8| {
-            set.is_negated != set.ranges.iter().any(|(low, high)| (low..=high).contains(&byte))
-        };
         (is_directory || !self.needs_directory)
             && matches_all(&self.parts, &names, |items, name| matches_all(items, name, has))
     }
+}
+
+impl ByteSet {
+    fn has(&self, byte: u8, in_any_case: bool) -> bool {
+        let lists = |byte: u8| self.ranges.iter().any(|(low, high)| (*low..=*high).contains(&byte));
+        let is_listed =
+            lists(byte) || in_any_case && (lists(byte.to_ascii_lowercase()) || lists(byte.to_ascii_uppercase()));
+        self.is_negated != is_listed
+    }
+}
+
+fn without_last_spaces(mut line: &[u8]) -> &[u8] {
+    while line.ends_with(b" ") && !line.ends_with(b"\\ ") {
+        line = &line[..line.len() - 1];
+    }
+    line
 }
 
 /// `None` if the pattern is incomplete. Git ignores such a line.
@@ -112,6 +168,11 @@ fn parse_set(rest: &mut &[u8]) -> Option<ByteSet> {
     let mut set = ByteSet { ranges: vec![], is_negated: matches!(rest.first(), Some(b'!' | b'^')) };
     *rest = &rest[usize::from(set.is_negated)..];
     while set.ranges.is_empty() || !rest.starts_with(b"]") {
+        if let Some((name, ends)) = CLASSES.iter().find(|(name, _)| rest.starts_with(name.as_bytes())) {
+            set.ranges.extend(ends.as_chunks().0.iter().map(|[low, high]| (*low, *high)));
+            *rest = &rest[name.len()..];
+            continue;
+        }
         let (range, after) = match *rest {
             [low, b'-', high, after @ ..] if *high != b']' => ((*low, *high), after),
             [byte, after @ ..] => ((*byte, *byte), after),

@@ -2,31 +2,28 @@
 //!
 //! Invariants
 //!
-//! * Links to files are followed. Other links, sockets and pipes are left out with a warning.
-//! * `--exclude` wins over `.ciroignore`, that over the defaults, and those over `.gitignore`.
+//! * Links to files are followed. A link to a directory elsewhere is refused, and all else is left out with a warning.
+//! * `--exclude` wins over `.ciroignore`, that over the defaults, and those over git.
+//! * A credential is refused, unless a `!` pattern names its file.
 
 use std::fs;
-use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use ciro_blobs::archive::{Content, ENTRIES_MAX, Entries};
 
-use super::ignore::{self, Pattern};
-use crate::error::{Failure, Kind, cannot};
+use super::ciroignore::{self, Rule};
+use super::credentials;
+use super::git::Ignored;
+use super::ignore::{self, Pattern, unreadable};
+use crate::error::{Failure, printable};
 use crate::terminal::output::{counted, say};
 use crate::terminal::terminal_text::is_unsafe;
-
-/// Names that usually have secrets.
-const PRIVATE: &str = ".git\n.env\n.env.*\n.envrc\n.netrc\n.ssh\n.aws\nid_rsa\nid_ecdsa\nid_ed25519";
 
 /// A project needs these on no other machine.
 const LOCAL: &str = ".venv\n__pycache__\n.DS_Store\n._*";
 
 /// These are nobody's inputs.
 const METADATA: &str = ".git\n.ciroignore\n.DS_Store\n._*";
-
-/// Larger files are not searched for a private key.
-const KEY_BYTES_MAX: u64 = 16 << 10;
 
 /// Paths that a message names.
 const NAMED_MAX: usize = 12;
@@ -53,26 +50,16 @@ pub struct Tree {
     pub ignored_by_git: Vec<PathBuf>,
     /// The entries that are neither files nor directories, nor links to files.
     pub unusable: Vec<PathBuf>,
-    /// The entries that are sent, although they seem to have secrets.
+    /// The entries that seem to have credentials, and that no pattern names.
     pub private: Vec<PathBuf>,
-}
-
-/// A later variant wins.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum LeftOut {
-    No,
-    ByGit,
-    /// By `--exclude`, `.ciroignore` or the defaults.
-    ByUs,
 }
 
 struct Walk {
     root: PathBuf,
     purpose: Purpose,
-    excluded: Vec<Pattern>,
+    excluded: Vec<Rule>,
     /// The defaults, and the patterns of `.ciroignore` down to the current directory.
-    own: Vec<Pattern>,
-    of_git: Vec<Pattern>,
+    own: Vec<Rule>,
     private: Vec<Pattern>,
     tree: Tree,
 }
@@ -81,12 +68,16 @@ impl Tree {
     /// Lists a directory, and tells the user what may be unexpected.
     pub fn select(directory: &Path, purpose: Purpose, excluded: &[String]) -> Result<Self, Failure> {
         let mut walk = Walk::new(directory, purpose, excluded)?;
-        walk.list(Path::new(""))?;
+        let of_git =
+            (purpose == Purpose::Project).then(|| Ignored::in_directory(&walk.root, &walk.root)).transpose()?;
+        walk.list(Path::new(""), of_git.as_ref())?;
+        walk.tree.refuse_private(directory)?;
+        walk.refuse_linked_directories(directory)?;
         walk.tree.report(directory, purpose);
         Ok(walk.tree)
     }
 
-    /// The files at and below these paths of `root`, by the rules for a project. `.gitignore` does not hold for a path
+    /// The files at and below these paths of `root`, by the rules for a project. Git's rules do not hold for a path
     /// itself. Below `others`, only what git's files leave out may be unexpected.
     pub fn of_names(
         root: &Path,
@@ -108,9 +99,12 @@ impl Tree {
         Ok(tree)
     }
 
-    /// Tells the user what may be unexpected in a tree of [`Self::of_names`].
-    pub fn report_names(&self) {
+    /// Tells the user what may be unexpected in a tree of [`Self::of_names`]. Only `meant` may have credentials.
+    pub fn report_names(&mut self, meant: impl Fn(&PathBuf) -> bool) -> Result<(), Failure> {
+        self.private.retain(|name| !meant(name));
+        self.refuse_private(Path::new("."))?;
         self.report(Path::new("."), Purpose::Attachment);
+        Ok(())
     }
 
     pub fn files(&self) -> impl Iterator<Item = &PathBuf> {
@@ -136,6 +130,19 @@ impl Tree {
         large.into_iter().rev().take(LARGE_MAX).map(take).collect()
     }
 
+    fn refuse_private(&mut self, directory: &Path) -> Result<(), Failure> {
+        if self.private.is_empty() {
+            return Ok(());
+        }
+        self.private.sort();
+        let (shown, names) = (directory.display(), named(&self.private));
+        let message = format!("these in {shown} seem to have credentials, which workers could read: {names}");
+        let (keeping, sending) = (lines(&self.private, ""), lines(&self.private, "!"));
+        let file = directory.join(".ciroignore");
+        Err(Failure::usage(message)
+            .hint(format!("to leave them out, add {keeping} to {}. To send them, add {sending}", file.display())))
+    }
+
     fn report(&self, directory: &Path, purpose: Purpose) {
         let shown = directory.display();
         if purpose == Purpose::Project {
@@ -152,170 +159,154 @@ impl Tree {
                 named(&self.unusable)
             ));
         }
-        if !self.private.is_empty() {
-            say(&format!(
-                "warning: workers can read these in {shown}, unless --exclude or .ciroignore names them: {}",
-                named(&self.private)
-            ));
-        }
     }
 }
 
-/// Whether a relative path has a part that usually holds secrets.
-pub fn is_private(path: &Path) -> bool {
-    let patterns = ignore::parse(PRIVATE.as_bytes(), Path::new(""));
-    // Some disks ignore the case of names.
-    let path = PathBuf::from(path.as_os_str().to_ascii_lowercase());
-    path.ancestors().any(|above| ignore::ignores(&patterns, above, true).is_some())
+/// Whether `--exclude`, `.ciroignore` or the defaults leave this path out of the project at `root`.
+pub fn is_excluded(root: &Path, name: &Path, excluded: &[String]) -> bool {
+    let is_left_out = Walk::new(root, Purpose::Project, excluded).and_then(|mut walk| walk.descend_to(name));
+    is_left_out.unwrap_or(true) || is_environment(&root.join(name))
 }
 
-/// Whether git's files, and no other patterns, leave this path out of the project at `root`.
-pub fn only_git_ignores(root: &Path, name: &Path, excluded: &[String]) -> bool {
-    let left_out = Walk::new(root, Purpose::Project, excluded).and_then(|mut walk| walk.descend_to(name));
-    left_out.is_ok_and(|left_out| left_out == LeftOut::ByGit)
+/// A virtual environment of Python may have any name.
+fn is_environment(path: &Path) -> bool {
+    path.join("pyvenv.cfg").exists()
 }
 
 impl Walk {
     fn new(directory: &Path, purpose: Purpose, excluded: &[String]) -> Result<Self, Failure> {
         let root = directory.canonicalize().map_err(unreadable(directory))?;
-        let parse = |lines: &str| ignore::parse(lines.as_bytes(), &root);
-        let (own, of_git) = match purpose {
-            Purpose::Project => ([parse(PRIVATE), parse(LOCAL)].concat(), patterns_of_repository(&root)?),
-            Purpose::Attachment => (vec![], vec![]),
-            Purpose::Inputs => (parse(METADATA), vec![]),
+        let private = credentials::names_below(&root);
+        let defaults = match purpose {
+            Purpose::Project => [private.clone(), ignore::parse(LOCAL.as_bytes(), &root)].concat(),
+            Purpose::Attachment => vec![],
+            Purpose::Inputs => ignore::parse(METADATA.as_bytes(), &root),
         };
-        let excluded = ignore::parse_typed(excluded.join("\n").as_bytes(), &root, Path::new("."));
-        let private = parse(PRIVATE);
-        Ok(Self { root, purpose, excluded, own, of_git, private, tree: Tree::default() })
+        let own = defaults.into_iter().map(Rule::from).collect();
+        let excluded = ciroignore::parse_excluded(excluded, &root);
+        Ok(Self { root, purpose, excluded, own, private, tree: Tree::default() })
     }
 
-    /// Adds the patterns of the directories above `name`. Returns who leaves out that path or a directory above it.
-    fn descend_to(&mut self, name: &Path) -> Result<LeftOut, Failure> {
+    fn deciding(&self, path: &Path, is_directory: bool) -> Result<Option<&Pattern>, Failure> {
+        ciroignore::deciding(self.own.iter().chain(&self.excluded), path, is_directory)
+    }
+
+    /// Adds the patterns of the directories above `name`. Returns whether they leave out that path or one above it.
+    fn descend_to(&mut self, name: &Path) -> Result<bool, Failure> {
         let mut path = self.root.clone();
-        let mut left_out = LeftOut::No;
         for part in name {
-            self.own.extend(patterns_in(&path, ".ciroignore")?);
-            self.of_git.extend(patterns_in(&path, ".gitignore")?);
+            self.own.extend(ciroignore::rules_in(&path)?);
             path.push(part);
-            let ignores = |patterns: &Vec<Pattern>| ignore::ignores(patterns, &path, path.is_dir());
-            left_out = left_out.max(match ignores(&self.excluded).or_else(|| ignores(&self.own)) {
-                Some(true) => LeftOut::ByUs,
-                None if ignores(&self.of_git) == Some(true) => LeftOut::ByGit,
-                _ => LeftOut::No,
-            });
+            if self.deciding(&path, path.is_dir())?.is_some_and(|pattern| !pattern.is_negated) {
+                return Ok(true);
+            }
         }
-        Ok(left_out)
+        Ok(false)
     }
 
     /// Adds a file or a directory, with the patterns of the directories above it.
     fn add_named(&mut self, name: &Path) -> Result<(), Failure> {
-        let (own, of_git, path) = (self.own.len(), self.of_git.len(), self.root.join(name));
-        if self.descend_to(name)? == LeftOut::ByUs {
+        let own = self.own.len();
+        let path = self.root.join(name);
+        if self.descend_to(name)? {
             self.tree.ignored.push(name.to_owned());
         } else if !path.is_file() && !path.is_dir() {
             self.tree.unusable.push(name.to_owned());
         } else {
             let above = name.ancestors().skip(1).filter(|above| above.file_name().is_some());
             self.tree.entries.extend(above.map(|above| (above.to_owned(), Content::Directory)));
-            self.take(name.to_owned(), path.metadata().ok().filter(fs::Metadata::is_file))?;
+            let of_git = path.is_dir().then(|| Ignored::in_directory(&path, &self.root)).transpose()?;
+            let is_named = self.deciding(&path, path.is_dir())?.is_some_and(Pattern::sends_by_name);
+            self.take(name.to_owned(), is_named, of_git.as_ref())?;
         }
         self.own.truncate(own);
-        self.of_git.truncate(of_git);
         Ok(())
     }
 
-    fn list(&mut self, directory: &Path) -> Result<(), Failure> {
-        let (path, own, of_git) = (self.root.join(directory), self.own.len(), self.of_git.len());
-        self.own.extend(patterns_in(&path, ".ciroignore")?);
-        if self.purpose == Purpose::Project {
-            self.of_git.extend(patterns_in(&path, ".gitignore")?);
-        }
+    /// Only a project has `of_git`.
+    fn list(&mut self, directory: &Path, of_git: Option<&Ignored>) -> Result<(), Failure> {
+        let own = self.own.len();
+        let path = self.root.join(directory);
+        self.own.extend(ciroignore::rules_in(&path)?);
         for entry in fs::read_dir(&path).map_err(unreadable(&path))? {
-            self.add(directory.join(entry.map_err(unreadable(&path))?.file_name()))?;
+            self.add(directory.join(entry.map_err(unreadable(&path))?.file_name()), of_git)?;
         }
         self.own.truncate(own);
-        self.of_git.truncate(of_git);
         Ok(())
     }
 
-    fn add(&mut self, name: PathBuf) -> Result<(), Failure> {
+    fn add(&mut self, name: PathBuf, of_git: Option<&Ignored>) -> Result<(), Failure> {
         let path = self.root.join(&name);
         let is_directory = path.symlink_metadata().map_err(unreadable(&path))?.is_dir();
-        let file = path.metadata().ok().filter(fs::Metadata::is_file);
-        if self.ignores(&path, is_directory) {
-            let is_own =
-                [&self.excluded, &self.own].iter().any(|it| ignore::ignores(it, &path, is_directory).is_some());
-            self.tree.ignored_by_git.extend((!is_own && !path.join("pyvenv.cfg").exists()).then(|| name.clone()));
+        let pattern = self.deciding(&path, is_directory)?;
+        let is_named = pattern.is_some_and(Pattern::sends_by_name);
+        let is_unwanted = self.purpose == Purpose::Project && is_directory && is_environment(&path);
+        if pattern.map_or(is_unwanted, |pattern| !pattern.is_negated) {
             self.tree.ignored.push(name);
-            return Ok(());
-        } else if !is_directory && file.is_none() {
+        } else if pattern.is_none() && of_git.is_some_and(|ignored| ignored.has(&path, is_directory)) {
+            self.tree.ignored_by_git.push(name.clone());
+            self.tree.ignored.push(name);
+        } else if !is_directory && !path.is_file() {
             self.tree.unusable.push(name);
-            return Ok(());
         } else if self.tree.entries.len() >= 2 * ENTRIES_MAX {
             let many = format!("{} has too many files, the limit is {ENTRIES_MAX}", self.root.display());
             return Err(Failure::usage(many).hint("use --exclude, or send the subdirectories one by one"));
+        } else {
+            let below = of_git.filter(|_| is_directory).map(|ignored| ignored.entering(&path)).transpose()?;
+            self.take(name, is_named, below.as_ref())?;
         }
-        self.take(name, file)
+        Ok(())
     }
 
-    /// Adds a file, or else a directory with its entries.
-    fn take(&mut self, name: PathBuf, file: Option<fs::Metadata>) -> Result<(), Failure> {
-        let (path, is_directory) = (self.root.join(&name), file.is_none());
-        let is_key = file.as_ref().is_some_and(|file| file.len() <= KEY_BYTES_MAX && has_secret(&path));
-        if is_key || ignore::ignores(&self.private, &path, is_directory).is_some() {
+    /// Adds a file, or a directory with its entries. `is_named`: it may have credentials.
+    fn take(&mut self, name: PathBuf, is_named: bool, of_git: Option<&Ignored>) -> Result<(), Failure> {
+        let path = self.root.join(&name);
+        let about = path.metadata().map_err(unreadable(&path))?;
+        if !is_named && self.is_private(&name, &about)? {
             self.tree.private.push(name.clone());
         }
-        let Some(file) = file else {
+        if about.is_dir() {
             self.tree.entries.extend(name.file_name().map(|_| (name.clone(), Content::Directory)));
-            return self.list(&name);
-        };
-        self.tree.bytes += file.len();
+            return self.list(&name, of_git);
+        }
+        self.tree.bytes += about.len();
         self.tree.entries.insert(name, Content::File(path.canonicalize().map_err(unreadable(&path))?));
         Ok(())
     }
 
-    fn ignores(&self, path: &Path, is_directory: bool) -> bool {
-        let by_patterns = [&self.excluded, &self.own, &self.of_git]
-            .into_iter()
-            .find_map(|patterns| ignore::ignores(patterns, path, is_directory));
-        // A virtual environment of Python may have any name.
-        by_patterns.unwrap_or_else(|| self.purpose == Purpose::Project && path.join("pyvenv.cfg").exists())
+    fn is_private(&self, name: &Path, about: &fs::Metadata) -> Result<bool, Failure> {
+        let path = self.root.join(name);
+        if name.file_name().is_none() || self.tree.private.last().is_some_and(|above| name.starts_with(above)) {
+            return Ok(false);
+        }
+        let has_name = ignore::ignores(&self.private, &path, false).is_some();
+        if has_name || path.is_symlink() && credentials::are_behind(&path) {
+            return Ok(true);
+        }
+        let directories = Path::new(self.root.file_name().unwrap_or_default()).join(name.parent().unwrap_or(name));
+        let is_searched = about.is_file() && credentials::is_searched(&directories);
+        Ok(is_searched && credentials::are_in_file(&path, about.len()).map_err(unreadable(&path))?)
+    }
+
+    fn refuse_linked_directories(&self, directory: &Path) -> Result<(), Failure> {
+        let is_elsewhere = |end: PathBuf| end.is_dir() && !end.starts_with(&self.root);
+        let mut links = self.tree.unusable.clone();
+        links.retain(|name| self.root.join(name).canonicalize().is_ok_and(is_elsewhere));
+        if links.is_empty() {
+            return Ok(());
+        }
+        let (shown, file) = (directory.display(), directory.join(".ciroignore"));
+        let message = format!("these in {shown} lead to directories elsewhere, which are not sent: {}", named(&links));
+        let hint = format!("add {} to {}, and send what the job needs by itself", lines(&links, ""), file.display());
+        Err(Failure::usage(message).hint(hint))
     }
 }
 
-/// The patterns that a git repository has above `root`.
-fn patterns_of_repository(root: &Path) -> Result<Vec<Pattern>, Failure> {
-    let Some(top) = root.ancestors().find(|above| above.join(".git").exists()) else { return Ok(vec![]) };
-    let mut patterns = vec![];
-    for above in root.ancestors().skip(1).take_while(|above| above.starts_with(top)) {
-        patterns.splice(0..0, patterns_in(above, ".gitignore")?);
-    }
-    Ok([patterns_in(top, ".git/info/exclude")?, patterns].concat())
-}
-
-fn patterns_in(directory: &Path, name: &str) -> Result<Vec<Pattern>, Failure> {
-    let path = directory.join(name);
-    let bytes = match fs::read(&path) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(vec![]),
-        read => read.map_err(unreadable(&path))?,
-    };
-    // PowerShell writes UTF-16.
-    let text = ciro_base::text_input::decode(&bytes).ok();
-    let text = text.as_ref().map_or(&bytes[..], |text| text.as_bytes());
-    Ok(if name == ".ciroignore" {
-        ignore::parse_typed(text, directory, directory)
-    } else {
-        ignore::parse(text, directory)
-    })
-}
-
-/// A private key, or a token of Hugging Face.
-fn has_secret(path: &Path) -> bool {
-    let mut text = String::new();
-    let read = fs::File::open(path).and_then(|file| file.take(KEY_BYTES_MAX).read_to_string(&mut text));
-    let is_token = |word: &str| word.strip_prefix("hf_").is_some_and(|rest| rest.len() >= 30 && !rest.contains('_'));
-    let has_token = text.split(|it: char| !it.is_ascii_alphanumeric() && it != '_').any(is_token);
-    read.is_ok() && (has_token || text.contains("PRIVATE KEY-----"))
+/// The lines of `.ciroignore` that name these paths.
+fn lines(names: &[PathBuf], sign: &str) -> String {
+    let lines = names.iter().map(|name| format!("{sign}/{}", String::from_utf8_lossy(&ignore::escaped(name))));
+    let noun = if names.len() == 1 { "line" } else { "lines" };
+    printable(&format!("the {noun} {}", Vec::from_iter(lines).join(" and ")))
 }
 
 fn named(paths: &[PathBuf]) -> String {
@@ -327,8 +318,4 @@ fn named(paths: &[PathBuf]) -> String {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
     }
-}
-
-fn unreadable(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure { kind: Kind::Usage, ..cannot("read", path, &error) }
 }
