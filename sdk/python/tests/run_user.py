@@ -67,8 +67,8 @@ class User:
     def write(self, files):
         write(self.project, files)
 
-    def __call__(self, *arguments, code=0, cwd=None, **env):
-        options = {"cwd": cwd or self.project, "env": {**self.env, **env}, "stdin": subprocess.DEVNULL}
+    def __call__(self, *arguments, code=0, cwd=None, stdin=subprocess.DEVNULL, **env):
+        options = {"cwd": cwd or self.project, "env": {**self.env, **env}, "stdin": stdin}
         done = subprocess.run([*COMMAND, *arguments], capture_output=True, text=True, timeout=600, **options)
         print(f"$ ciro {' '.join(map(str, arguments))}\n{done.stdout[-3000:]}{done.stderr[-3000:]}")
         assert code in (None, done.returncode)
@@ -76,14 +76,16 @@ class User:
 
     def run(self, *arguments, **options):
         """Under `self.name`, which it takes anew."""
-        return self("run", *self.new_run(), *arguments, **options)
+        return self("run", *self.new_run(arguments), *arguments, **options)
 
-    def new_run(self):
+    def new_run(self, given=()):
+        """The usual options, without those that are given."""
         self.name = f"run-{os.urandom(4).hex()}"
-        return ["--name", self.name, "--cpus", "0.2", "--memory", "256m", *IN_IMAGE]
+        usual = [["--name", self.name], ["--cpus", "0.2"], ["--memory", "256m"], IN_IMAGE]
+        return [word for option in usual if option and option[0] not in given for word in option]
 
     def running(self, *arguments):
-        return self.started("run", *self.new_run(), *arguments)
+        return self.started("run", *self.new_run(arguments), *arguments)
 
     @contextlib.contextmanager
     def started(self, *arguments):

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 from conftest import PYTHON_IMAGE, running, until
 from proxy import BreakEvery, Proxy
-from run_user import SLOW_SAVER, TRAINER, User, read, write
+from run_user import SLOW_SAVER, TRAINER, Terminal, User, read, write
 
 PRICE = {"CIRO_WORKER__PRICE__PER_CPU_HOUR": "3600000"}
 
@@ -84,13 +84,15 @@ def test_an_error_gives_its_exit_code_and_its_files_and_the_next_run_continues_w
 
 
 @pytest.mark.long
-def test_a_continued_run_finds_no_directory_of_earlier_data_and_is_warned_if_it_has_less(user):
+def test_a_continued_run_finds_no_directory_of_earlier_data_and_is_refused_if_it_has_less(user):
     user.write({"data/cat/1": "a", "data/dog/1": "b" * 2000})
     user.run("sh", "-c", "ls data >classes")
     (user.project / "data/dog").rename(user.project / "data/puppy")
     done = user.run("--from", user.name, "ls", "data")
     assert done.stdout.split() == ["cat", "puppy"] and "more data" not in done.stderr
-    assert "had more data" in user.run("--from", user.name, "--exclude", "data", "test", "!", "-e", "data").stderr
+    line = ["--from", user.name, "--exclude", "data", "test", "!", "-e", "data"]
+    assert "add --less-data" in user.run(*line, code=125).stderr
+    user.run("--less-data", *line)
 
 
 @pytest.mark.long
@@ -139,11 +141,51 @@ def test_a_timeout_waits_for_a_sweep_that_logs_to_files_and_ends_a_loop_that_goe
 
 
 @pytest.mark.long
-def test_what_a_run_lacks_without_an_error_is_named_and_pip_is_there(user):
-    user.write({"a.py": "import os; os.getenv('SEED'), os.environ['RATE'], os.environ['HOME'], os.getenv('UNSET')"})
-    done = user.run("RATE=1", "sh", "-c", r"pip -V; printf '\0'", SEED="7", RATE="2")
-    assert "the code reads SEED, which" in done.stderr and "has binary data" in done.stderr
-    assert done.stdout.startswith("pip ") or PYTHON_IMAGE
+def test_binary_output_is_named_and_pip_is_there(user):
+    done = user.run("sh", "-c", r"pip -V; printf '\0'")
+    assert "has binary data" in done.stderr and (done.stdout.startswith("pip ") or PYTHON_IMAGE)
+
+
+def test_a_terminal_is_asked_once_for_each_input_and_a_file_on_standard_input_is_sent(user, tmp_path):
+    program = "import os, sys\nprint(os.listdir('images'), os.listdir('ckpt'), os.getenv('SEED'), sys.stdin.read())"
+    user.write({".gitignore": "images\nckpt\n", "images/a": "", "ckpt/b": "", "t.py": program, "../in.txt": "lines"})
+    user.env["SEED"] = "4711"
+    with Terminal(user, "run", *user.new_run(), "python", "t.py") as terminal:
+        until(lambda: "--env SEED" in terminal.shown)
+        terminal.type("y\n", "--include ckpt")
+        terminal.type("n\n", "--include images")
+        terminal.type("y\n", "Keep the answers")
+        terminal.type("y\n")
+        assert terminal.wait() == 0 and "['a'] [] 4711" in terminal.shown
+    (own,) = (tmp_path / "config").rglob("ciro.toml")
+    assert own.read_text() == 'env = ["SEED"]\nwithout = ["ckpt"]\ninclude = ["images"]\n'
+
+    with open(user.project / "../in.txt", "rb", buffering=0) as file:
+        done = user.run("python", "t.py", stdin=file, SEED="8")
+        assert done.stdout == "['a'] [] 8 lines\n" and done.stderr.startswith(f"ciro: settings: {own}\n")
+        assert file.tell() == 0
+
+
+def test_a_read_of_any_other_standard_input_fails_the_run_and_a_script_from_windows_works(user):
+    user.write({"go.sh": b"touch results\r\n", "list": "a\nb\n"})
+    with open(user.project / "list", "rb", buffering=0) as file:
+        file.read(2)
+        user.run("bash", "go.sh", stdin=file)
+        assert user.fetched() == {"results": ""} and file.tell() == 2
+    with subprocess.Popen(["echo", "a"], stdout=subprocess.PIPE) as pipe:
+        done = user.run("sh", "-c", "while read line; do echo $line; done", stdin=pipe.stdout, code=125)
+        assert "add <FILE" in done.stderr and pipe.stdout.read() == b"a\n"
+
+
+def test_a_file_that_both_the_user_and_the_earlier_run_have_changed_is_refused(user):
+    user.write({"config.json": "rate 1"})
+    user.run("sh", "-c", "printf ' epoch 9' >>config.json")
+    line = ["--from", user.name, "cat", "config.json"]
+    user.write({"config.json": "rate 2"})
+    done = user.run(*line, code=125)
+    yours, earlier = (hint.split() for hint in re.findall("add: (.*)", done.stderr))
+    assert done.stdout == "" and user.run(*yours, *line).stdout == "rate 2"
+    assert user.run(*earlier, *line).stdout == "rate 1 epoch 9"
 
 
 def test_ctrl_c_lets_the_program_save_and_fetches_that(user):
@@ -219,6 +261,7 @@ def test_the_default_timeout_is_what_the_price_limit_pays_for(user):
     ("arguments", "hint"),
     [
         (["CUDA_VISIBLE_DEVICES=1", "true"], "use --gpus"),
+        (["true", "--gpus", "1"], "--gpus COUNT before"),
         (["--gpus", "1", "true"], "The largest have"),
         (["--timeout", "2d", "true"], "allow --timeout 24h"),
         (["--timeout", "1h", "--max-price", "100", "true"], "Raise --max-price"),

@@ -155,6 +155,9 @@ def test_the_variable_of_gpus_may_name_only_those_of_a_run_with_its_own_view(roo
         with pytest.raises(CiroError, match="the command sets"):
             check(*refused)
     write(root, {"a.py": "os.environ['CUDA_VISIBLE_DEVICES'] = '0, 2'"})
+    with pytest.raises(CiroError, match="none with the number 2"):
+        gpu_variable.check([], {}, [root / "a.py"], 1, True)
+    write(root, {"a.py": "if many:\n  os.environ['CUDA_VISIBLE_DEVICES'] = '0, 2'"})
     assert gpu_variable.check([], {}, [root / "a.py"], 1, True)
     assert "none with the number 2" in capsys.readouterr().err
 

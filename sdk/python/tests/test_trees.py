@@ -5,6 +5,7 @@ import io
 import json
 import os
 import random
+import re
 import shutil
 import subprocess
 import tarfile
@@ -12,6 +13,8 @@ from pathlib import Path
 
 import pytest
 
+from ciro import CiroError, _credentials
+from ciro._functions.capture import modules
 from ciro._tree import Tree
 
 LIST = "cd $1 && find . -type f | sort | cut -c3-"
@@ -35,6 +38,21 @@ def attached(cli, argument):
     return job["files"][0]["sha256"].removeprefix("0x")
 
 
+def refusals(cli, directory="p", name="p"):
+    """What both clients say, with their hints."""
+    with pytest.raises(CiroError) as raised:
+        packed(directory, name == ".")
+    return [str(raised.value), cli("job", "submit", "--type", "sh", "--attach", f"{name}={directory}", code=2).stderr]
+
+
+def same_files(cli, directory="p", name="p"):
+    """What both clients send."""
+    archive = packed(directory, name == ".")
+    assert attached(cli, f"{name}={directory}") == hashlib.sha256(archive).hexdigest()
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        return {entry.name for entry in tar if entry.isfile()} - {".ciroignore"}
+
+
 def test_a_project_goes_without_its_secrets_and_environments(ciro, cli):
     write({"train.py": "", "lib/a.py": "", "lib/a.log": "", "big.csv": "", ".env": "TOKEN=abc", "notes": "old"})
     write({".gitignore": "*.log\r\n*.csv\r\n!.env\r\n", "env3/pyvenv.cfg": ""})
@@ -48,15 +66,113 @@ def test_a_project_goes_without_its_secrets_and_environments(ciro, cli):
     assert ciro.run("sh", "cat $1/notes $1/lib", files={".": Path(), "notes": b"a", "lib": b"b"}).text == "ab"
 
 
-def test_a_named_directory_goes_whole_with_a_warning(ciro, cli):
+def test_a_named_directory_goes_whole_but_not_with_secrets_or_without_a_linked_directory(ciro, cli):
     write({"p/.env": "", "p/.gitignore": "*", "p/deploy.pem": "-----BEGIN PRIVATE KEY-----", "blobs/1f": "weights"})
+    for said in [
+        *refusals(cli),
+        cli("job", "submit", "--type", "cat", "p", code=2).stderr,
+        cli("file", "put", "p", code=2).stderr,
+    ]:
+        assert "read: .env, deploy.pem" in said and "!/deploy.pem" in said
+    for option in ("files", "shared"):
+        with pytest.raises(CiroError, match=r"deploy\.pem"):
+            ciro.submit("sh", "", **{option: {"p": Path("p")}})
+    assert cli("job", "run", "--type", "sh", "--payload", "ls $1", "--attach", "p/deploy.pem").stdout == "deploy.pem\n"
+
+    write({"p/.ciroignore": "!/.env\n/deploy.pem"})
     Path("p/model.bin").symlink_to("../blobs/1f")
     Path("p/gone").symlink_to("nowhere")
     done = cli("job", "run", "--type", "sh", "--payload", "cat $1/p/{model.bin,.env}", "--attach", "p")
-    with pytest.warns(UserWarning) as warned:
+    with pytest.warns(UserWarning, match="are sent: gone"):
         assert ciro.run("sh", "cat $1/p/{model.bin,.env}", files={"p": Path("p")}).text == done.stdout == "weights"
-    for said in [done.stderr, "".join(str(warning.message) for warning in warned)]:
-        assert "names them: .env, deploy.pem" in said and "are sent: gone" in said
+    assert "are sent: gone" in done.stderr
+    Path("p/set").symlink_to("../blobs")
+    assert all("not sent: set" in said for said in refusals(cli))
+
+
+SECRETS = [
+    '{"private_key": "-----BEGIN PRIVATE KEY-----\\n' + "MIIE" * 9,
+    "#\n" * 20_000 + "hf_" + "x" * 34,
+    "key = 'sk-proj-" + "a-" * 20,
+    "ghp_" + "a" * 36,
+    "aws_secret_access_key = " + "a/" * 20,
+    "--extra-index-url http://ci:" + "p%40ss@host/private",
+    "https://me@lab.example:" + "pw@localhost.example",
+]
+HARMLESS = [
+    "if text.startswith('-----BEGIN PRIVATE KEY-----'): hf_hub_download()",
+    "http://ci:${TOKEN}@host f'db://{user}:{password}@host' 'db://%s:%s@host' https://user:password@host",
+    "postgres://a:b@localhost:5432 redis://:b@127.0.0.1 http://a:b@[::1]/ http://host:80/a@b ssh://git@host:22",
+    "\0hf_" + "x" * 34,
+]
+
+
+def test_both_clients_find_the_same_secrets_and_search_neither_data_nor_packages(cli):
+    write({f"p/s{number}": text for number, text in enumerate(SECRETS)})
+    write({f"p/h{number}": text for number, text in enumerate(HARMLESS)})
+    write({"p/data/key": SECRETS[0], "p/node_modules/key": SECRETS[0], ".aws/config": ""})
+    write({f"p/{name.replace('*', 'x').replace('[-_]', '-')}": "" for name in _credentials.NAMES[1:]})
+    Path("p/s3").write_text(SECRETS[3], encoding="utf-16")
+    Path("p/s7").symlink_to("../.aws/config")
+    for said in refusals(cli, name="."):
+        assert re.search("read: (s0, s1, s2, s3, s4, s5, s6, s7)( |$)", said, re.MULTILINE)
+    write({"p/.ciroignore": "!s*"})
+    assert all("s0" in said for said in refusals(cli, name="."))
+    write({"p/.ciroignore": "s?\n!s0"})
+    assert same_files(cli, name=".") == {"s0", "h0", "h1", "h2", "h3", "data/key", "node_modules/key"}
+
+
+def test_a_function_does_not_take_a_key_along_in_a_module(tmp_path, monkeypatch):
+    write({"keyed.py": f"TOKEN = '{'hf_' + 'x' * 34}'"})
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(CiroError, match=r"keyed\.py"):
+        modules.collect(["keyed"], [])
+    assert list(modules.collect(["keyed"], ["!/keyed.py"]).files) == [Path("keyed.py")]
+
+
+def test_git_tells_both_clients_what_it_ignores(cli):
+    write({"config/git/ignore": "global", "main/.gitignore": "*.o\nbuild", "main/tracked.o": ""})
+    commit = "git add -f . && git -c user.name=a -c user.email=a@b commit -qm a"
+    subprocess.run(f"git init -q && {commit} && git worktree add -q ../p", shell=True, check=True, cwd="main")
+    write({"main/.git/info/exclude": "notes", "p/.ciroignore": "!*.d\n.gitignore", "p/.gitignore": "*.[od]\nbuild"})
+    write({f"p/{name}": "" for name in "global notes a obj/a.o obj/a.d build/x/b build/x/b.o inner/c inner/d".split()})
+    subprocess.run("git init -q && echo c >.git/info/exclude", shell=True, check=True, cwd="p/inner")
+    assert same_files(cli, name=".") == {"tracked.o", "a", "obj/a.d", "inner/d"}
+    assert same_files(cli, "p/build/x", ".") == {"b"}
+    Path("main/.git/worktrees/p/index").write_text("damaged")
+    assert all("git cannot tell" in said for said in refusals(cli, name="."))
+
+
+@pytest.mark.parametrize(
+    ("text", "hint"),
+    [
+        ("patients.csv  # real names", "rite patients.csv"),
+        ("  patients.csv", "rite patients.csv"),
+        ("./patients.csv\t", "rite ./patients.csv"),
+        ("patients.csv\xa0", "rite patients.csv"),
+        ('"patients.csv"', "rite patients.csv"),
+        ("a, patients.csv", "rite a and patients.csv"),
+        ("*.{csv,tsv}", "rite *.csv and *.tsv"),
+        ("sub\\b", "rite sub/b"),
+        ("*.CSV", "dd *.csv in that spelling"),
+        ("*\n!patients.csv # needed", "rite !patients.csv"),
+        ("patienten_ä.csv".encode("cp1252"), "as UTF-8"),
+        (b"a\n" + "patients.csv\r\n".encode("utf-16-le"), "as UTF-8"),
+        ("a\r\n".encode("utf-16") + b"patient.csv\n", "as UTF-8"),
+    ],
+)
+def test_a_line_of_ciroignore_that_narrowly_misses_is_refused(cli, text, hint):
+    write({"p/patients.csv": "", "p/sub/b": ""})
+    Path("p/.ciroignore").write_bytes(text if isinstance(text, bytes) else text.encode())
+    assert all(hint in said for said in refusals(cli))
+
+
+def test_ciroignore_may_have_any_line_ends_and_lines_for_absent_files_but_no_other_name(cli):
+    write({f"p/{name}": "" for name in ["a", "b", "b, a", "c.JPG", "d.jpg"]})
+    Path("p/.ciroignore").write_bytes(b"# notes\rb, a\r  absent # later\r*.jpg\r!*.JPG\r")
+    assert same_files(cli) == {"a", "b", "c.JPG"}
+    Path("p/.ciroignore").rename("p/.ciroignore.txt")
+    assert all("ename it to .ciroignore" in said for said in refusals(cli))
 
 
 @pytest.mark.long
@@ -66,6 +182,7 @@ def test_both_clients_select_the_files_that_git_does_and_make_the_same_bytes(cli
     rng = random.Random(seed)
     names = ["a", "b", "a.b", "a b", "a-", "#a", "!a", "ä", "[a]", "{a,b}", "n" * 100, "\udcff"]
     globs = [*names, "*", "**", "?", "a*", "*.b", "*a*b", "[a-c]", "[!a]*", "[]a]", r"\#a", r"\!a", r"\[a]"]
+    globs += ["[[:lower:]]", "[![:alpha:]#]*"]
 
     def line():
         parts = "/".join(rng.choices(globs, k=rng.choice([1, 1, 2, 3])))
@@ -83,10 +200,13 @@ def test_both_clients_select_the_files_that_git_does_and_make_the_same_bytes(cli
 
     for _ in range(15):
         fill(Path("p"), 3)
+        without_git = packed("p", True)
+        assert attached(cli, ".=p") == hashlib.sha256(without_git).hexdigest()
         listed = subprocess.check_output("git init -q && git ls-files -oz --exclude-standard", shell=True, cwd="p")
         archive = packed("p", True)
-        with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
-            assert {os.fsencode(entry.name) for entry in tar if entry.isfile()} == set(listed.split(b"\0")[:-1])
+        for content in (without_git, archive):
+            with tarfile.open(fileobj=io.BytesIO(content)) as tar:
+                assert {os.fsencode(entry.name) for entry in tar if entry.isfile()} == set(listed.split(b"\0")[:-1])
         assert attached(cli, ".=p") == hashlib.sha256(archive).hexdigest()
         shutil.rmtree("p")
 
@@ -131,24 +251,21 @@ def test_saving_keeps_directories_modes_and_links(ciro, cli):
     assert "accepted" not in cli("job", "run", "--type", "cat", "link", "--output", "n" * 256, code=2).stderr
 
 
-def test_two_slips_get_a_warning(ciro, cli):
+def test_two_slips_are_refused(ciro, cli):
     write({"n/a": "10\n", "n/b": "32\n"})
-    assert "only n/a is attached" in cli("job", "run", "--type", "sum", "--attach", "n/a", "n/b").stderr
+    assert "only n/a would be attached" in cli("job", "run", "--type", "sum", "--attach", "n/a", "n/b", code=2).stderr
     assert "warning" not in cli("job", "run", "--type", "sum", "n/b", "--attach", "n/a").stderr
-    with pytest.warns(UserWarning, match="name of a file"):
+    with pytest.raises(ValueError, match="name of a file"):
         ciro.map("wordcount", ["n/a", "n/b"])
 
 
 @pytest.mark.parametrize("typed", ["p/data", "./p/data/", "./data", "{here}/p/data"])
-def test_paths_are_excluded_as_shells_complete_them_and_a_token_is_named(ciro, cli, typed):
-    write(
-        {"p/data/a": "", "p/lib/data": "", "p/lib/b": "", "p/token": "hf_" + "x" * 34, "p/.ciroignore": "./lib/b\n.*"}
-    )
+def test_paths_are_excluded_as_shells_complete_them(ciro, cli, typed):
+    write({"p/data/a": "", "p/lib/data": "", "p/lib/b": "", "p/.ciroignore": "./lib/b\n.*"})
     typed = typed.format(here=Path.cwd())
     done = cli("job", "run", "--type", "sh", "--payload", LIST, "--attach", "p", "--exclude", typed)
-    assert done.stdout.split() == ["p/lib/data", "p/token"] and "names them: token" in done.stderr
-    with pytest.warns(UserWarning, match="names them: token"):
-        assert ciro.run("sh", LIST, files={"p": Path("p")}, exclude=typed).text == done.stdout
+    assert done.stdout.split() == ["p/lib/data"]
+    assert ciro.run("sh", LIST, files={"p": Path("p")}, exclude=typed).text == done.stdout
 
 
 def test_a_parent_can_be_given_by_its_name(ciro, cli):

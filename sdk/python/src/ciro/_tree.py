@@ -2,8 +2,9 @@
 
 Invariants
 
-* Links to files are followed. Other links, sockets and pipes are left out with a warning.
-* `exclude` wins over `.ciroignore`, that over the defaults, and those over `.gitignore`.
+* Links to files are followed. A link to a directory elsewhere is refused, and all else is left out with a warning.
+* `exclude` wins over `.ciroignore`, that over the defaults, and those over git.
+* A credential is refused, unless a `!` pattern names its file.
 """
 
 import os
@@ -15,21 +16,18 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from . import _ignore
+from . import _ciroignore, _credentials, _git, _ignore
+from ._errors import CiroError
 from ._functions.on_worker._ciro.tar import FIRST_ENTRY, header
-from ._ignore import Pattern
+from ._ignore import Matcher, Pattern
 from ._transport import log
 
 if TYPE_CHECKING:
     from _typeshed import SupportsWrite
 
-# Names that usually have secrets, and those that a project needs on no other machine.
-PRIVATE = b".git\n.env\n.env.*\n.envrc\n.netrc\n.ssh\n.aws\nid_rsa\nid_ecdsa\nid_ed25519"
+PRIVATE = "\n".join(_credentials.NAMES).encode()
+# A project needs these on no other machine.
 LOCAL = b".venv\n__pycache__\n.DS_Store\n._*"
-
-# A private key, or a token of Hugging Face. Larger files are not searched for one.
-SECRET = re.compile(rb"PRIVATE KEY-----|\bhf_[A-Za-z0-9]{30,}\b")
-KEY_BYTES_MAX = 16 << 10
 
 _ENTRIES_MAX = 100_000
 
@@ -43,18 +41,20 @@ LARGE_BYTES = 4 << 20
 class Tree:
     """The selected entries of a directory. Making one blocks, and tells the user what may be unexpected."""
 
-    def __init__(self, directory: Path, is_project: bool, exclude: Sequence[str], reports: bool = True) -> None:
+    def __init__(self, directory: Path, is_project: bool, exclude: Sequence[str], is_checked: bool = True) -> None:
+        """Without `is_checked`, as for packages, nothing is searched, refused or told."""
         self.size = 0
-        self._root, self._is_project = directory.resolve(), is_project
-        self._excluded = parse_exclude(exclude, self._root)
-        self._private_names = _ignore.parse(PRIVATE, self._root)
+        self._root, self._is_project, self._is_checked = directory.resolve(), is_project, is_checked
+        self._private_names = Matcher(_ignore.parse(PRIVATE, self._root))
         self._entries: list[Path] = []
         self._ignored: list[Path] = []
         self._unusable: list[Path] = []
         self._private: list[Path] = []
-        defaults = self._private_names + _ignore.parse(LOCAL, self._root) if is_project else []
-        self._list(self._root, defaults, patterns_of_repository(self._root) if is_project else [])
-        if reports:
+        defaults = _ignore.parse(PRIVATE + b"\n" + LOCAL, self._root) if is_project else []
+        own = Matcher(defaults, _ciroignore.parse_exclude(exclude, self._root))
+        self._list(self._root, own, _git.ignored_in(self._root) if is_project else None)
+        if is_checked:
+            self._check(directory)
             self._report(directory)
 
     def files(self) -> list[Path]:
@@ -82,32 +82,49 @@ class Tree:
         """Entries are sorted and have no times or owners, so equal trees have equal digests."""
         pack(((path.relative_to(self._root).as_posix(), path) for path in self._entries), archive)
 
-    def _list(self, directory: Path, own: list[Pattern], of_git: list[Pattern]) -> None:
-        own = own + patterns_in(directory, ".ciroignore")
-        of_git = of_git + patterns_in(directory, ".gitignore") if self._is_project else []
-        patterns = of_git + own + self._excluded
+    def _list(self, directory: Path, own: Matcher, of_git: _git.Ignored | None) -> None:
+        own = own.plus(_ciroignore.patterns_in(directory))
+        is_searched = _is_searched(directory.relative_to(self._root.parent))
         for path in sorted(directory.iterdir(), key=os.fsencode):
-            is_directory = stat.S_ISDIR(path.lstat().st_mode)
-            is_ignored = _ignore.ignores(patterns, path, is_directory)
-            # A virtual environment of Python may have any name.
-            if is_ignored or (is_ignored is None and self._is_project and (path / "pyvenv.cfg").exists()):
+            mode = path.lstat().st_mode
+            is_directory = stat.S_ISDIR(mode)
+            pattern = own.deciding(path.as_posix(), is_directory)
+            if not pattern.is_negated if pattern else of_git and _is_left_out(path, is_directory, of_git):
                 self._ignored.append(path)
+            elif not is_directory and not path.is_file():
+                self._unusable.append(path)
+            elif self._is_checked and self._is_private(path, mode, pattern, is_searched):
+                self._private.append(path)
             elif is_directory:
                 self._add(path, 0)
-                self._list(path, own, of_git)
-            elif path.is_file():
-                self._add(path, path.stat().st_size)
+                self._list(path, own, of_git and of_git.entering(path.as_posix(), (path / ".git").exists()))
             else:
-                self._unusable.append(path)
+                self._add(path, path.stat().st_size)
+
+    def _is_private(self, path: Path, mode: int, sending: Pattern | None, is_searched: bool) -> bool:
+        if sending and sending.sends_by_name():
+            return False
+        if self._private_names.ignores(path.as_posix(), False):
+            return True
+        if stat.S_ISLNK(mode) and _credentials.are_behind(path):
+            return True
+        return is_searched and not stat.S_ISDIR(mode) and _credentials.are_in_file(path)
 
     def _add(self, path: Path, size: int) -> None:
         if len(self._entries) == _ENTRIES_MAX:
             raise ValueError(f"{self._root} has more than {_ENTRIES_MAX} files and directories: use exclude=")
         self._entries.append(path)
         self.size += size
-        is_key = 0 < size <= KEY_BYTES_MAX and SECRET.search(path.read_bytes())
-        if is_key or _ignore.ignores(self._private_names, path, False):
-            self._private.append(path)
+
+    def _check(self, shown: Path) -> None:
+        if self._private:
+            raise _refusal_of_private(self._private, self._root, shown)
+        if links := [it for it in self._unusable if it.is_dir() and not it.resolve().is_relative_to(self._root)]:
+            detail = f"these in {shown} lead to directories elsewhere, which are not sent: {self._named(links)}"
+            hint = (
+                f"Leave them out with exclude={_lines(links, self._root, '')}, and send what the job needs by itself."
+            )
+            raise CiroError("linked_directory", detail, hint)
 
     def _report(self, shown: Path) -> None:
         log.info("sending %d bytes of %s: %s", self.size, shown, self._named(self._entries))
@@ -115,9 +132,6 @@ class Tree:
             log.info("left out of %s: %s", shown, self._named(self._ignored))
         if names := self._named(self._unusable):
             warnings.warn(f"left out of {shown}, because only files and links to files are sent: {names}", stacklevel=1)
-        if names := self._named(self._private):
-            advice = "unless exclude= or .ciroignore names them"
-            warnings.warn(f"workers can read these in {shown}, {advice}: {names}", stacklevel=1)
 
     def _named(self, paths: list[Path]) -> str:
         first = sorted(paths, key=lambda path: len(path.parts))[:_NAMED_MAX]
@@ -155,42 +169,46 @@ def _is_executable(path: Path, about: os.stat_result) -> bool:
         return file.read(4).startswith((b"#!", b"\x7fELF"))
 
 
-def is_excluded(path: Path, root: Path, exclude: Sequence[str]) -> bool:
-    """Whether `exclude`, which applies below `root`, or a `.ciroignore` above the file leaves it out."""
-    path = path.parent.resolve() / path.name
-    patterns = [pattern for above in reversed(path.parents) for pattern in patterns_in(above, ".ciroignore")]
+def _is_left_out(path: Path, is_directory: bool, of_git: _git.Ignored) -> bool:
+    """A virtual environment of Python may have any name."""
+    return of_git.has(path.as_posix(), is_directory) or (is_directory and (path / "pyvenv.cfg").exists())
+
+
+def _is_searched(directory: Path) -> bool:
+    return not any(part.lower() in _credentials.DATA_NAMES + _credentials.PACKAGE_NAMES for part in directory.parts)
+
+
+def _lines(paths: list[Path], root: Path, sign: str) -> list[str]:
+    return [f"{sign}/{_ignore.escaped(path.relative_to(root).as_posix())}" for path in paths]
+
+
+def _refusal_of_private(paths: list[Path], root: Path, shown: Path) -> CiroError:
+    names = ", ".join(path.relative_to(root).as_posix() for path in paths)
+    hint = (
+        f"Leave them out with exclude={_lines(paths, root, '')}, or send them with exclude={_lines(paths, root, '!')}. "
+        f"Such lines in {shown / _ciroignore.NAME} do the same."
+    )
+    return CiroError(
+        "credentials", f"these in {shown} seem to have credentials, which workers could read: {names}", hint
+    )
+
+
+def is_sent_as_module(path: Path, root: Path, exclude: Sequence[str]) -> bool:
+    """False if `exclude`, which applies below `root`, or a `.ciroignore` above the file leaves it out.
+
+    It refuses a file with credentials.
+    """
+    path, root = path.parent.resolve() / path.name, root.resolve()
+    patterns = [pattern for above in reversed(path.parents) for pattern in _ciroignore.patterns_in(above)]
     # A path may name the whole package.
-    as_paths = parse_exclude([it for it in exclude if "/" in it], root.resolve().parent)
-    return _leave_out(patterns + as_paths + parse_exclude(exclude, root.resolve()), path)
-
-
-def is_ignored_by_git(path: Path) -> bool:
-    directory = path.parent.resolve()
-    return _leave_out(patterns_of_repository(directory) + patterns_in(directory, ".gitignore"), directory / path.name)
-
-
-def _leave_out(patterns: list[Pattern], file: Path) -> bool:
-    return bool(patterns) and any(_ignore.ignores(patterns, it, it != file) for it in [file, *file.parents])
-
-
-def parse_exclude(exclude: Sequence[str], root: Path) -> list[Pattern]:
-    return _ignore.parse(b"\n".join(map(os.fsencode, exclude)), root, Path())
-
-
-def patterns_of_repository(root: Path) -> list[Pattern]:
-    """The patterns that a git repository has above `root`."""
-    top = next((above for above in [root, *root.parents] if (above / ".git").exists()), None)
-    if top is None:
-        return []
-    patterns = patterns_in(top, ".git/info/exclude")
-    for above in reversed(root.parents):
-        if above.is_relative_to(top):
-            patterns += patterns_in(above, ".gitignore")
-    return patterns
-
-
-def patterns_in(directory: Path, name: str) -> list[Pattern]:
-    try:
-        return _ignore.parse((directory / name).read_bytes(), directory, directory if name == ".ciroignore" else None)
-    except (FileNotFoundError, NotADirectoryError):
-        return []
+    patterns += _ciroignore.parse_exclude([it for it in exclude if "/" in it], root.parent)
+    patterns += _ciroignore.parse_exclude(exclude, root)
+    if patterns and _ignore.leave_out(patterns, path):
+        return False
+    is_searched = path.suffix == ".py" or not path.is_relative_to(root) or _is_searched(path.parent.relative_to(root))
+    if (is_searched and _credentials.are_in_file(path)) or (path.is_symlink() and _credentials.are_behind(path)):
+        sending = Matcher(patterns).deciding(path.as_posix(), False)
+        if not sending or not sending.sends_by_name():
+            above = root if path.is_relative_to(root) else path.parent
+            raise _refusal_of_private([path], above, above)
+    return True

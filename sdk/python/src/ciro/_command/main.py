@@ -8,7 +8,7 @@ import os
 import signal
 import sys
 from types import ModuleType
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from .._errors import CiroError
 from .._runs.on_worker._ciro_run.plan import FAILED, INTERRUPTED
@@ -37,7 +37,22 @@ _EXAMPLES = """examples:
 `ciro COMMAND --help` has the options. `ciro-coordinator` has all other commands, and shares the login."""
 
 
+class _Once(argparse.Action):
+    """Stores a value, and refuses a second one, which would replace it in silence."""
+
+    def __call__(
+        self, parser: argparse.ArgumentParser, given: argparse.Namespace, value: Any, option: str | None = None
+    ) -> None:
+        if vars(given).setdefault(f"first {self.dest}", value) != value:
+            parser.error(f"{option} is given twice, but takes only one value")
+        setattr(given, self.dest, value)
+
+
 class Parser(argparse.ArgumentParser):
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        self.register("action", None, _Once)
+
     def error(self, message: str) -> NoReturn:
         raise CiroError("usage", message, f"`{self.prog} --help` lists what it takes.")
 

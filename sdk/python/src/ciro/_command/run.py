@@ -29,7 +29,7 @@ from .main import interrupt
 
 _EPILOG = """Options end at the command's first word. The exit code is the command's, 124 after a timeout, 130 after a
 cancel, and 125 if ciro itself fails. Ctrl-C cancels the run and fetches its files. A closed terminal leaves it
-running."""
+running. ciro.toml in the project has defaults for the options, and --no-trusted and the like overrule its switches."""
 T = TypeVar("T")
 
 
@@ -42,7 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     options = run_options.options_of(arguments)
     async with connected() as transport:
-        submission, funds, reminder, awaits_fetch = await prepare(transport, options, arguments)
+        submission, funds, awaits_fetch = await prepare(transport, options, arguments)
         interrupts = Interrupts(submission["name"])
         run = await submit(transport, submission)
         if options.is_detached and not interrupts.first.is_set():
@@ -54,8 +54,6 @@ async def main(arguments: argparse.Namespace) -> int:
         run = await _until_end(transport, run, interrupts, arguments.port)
         outcome = ending.tell_end(run, funds.currency)
         is_whole = await ending.bring_files(transport, run, arguments.into)
-    if reminder and run.exit_code():
-        say(reminder)
     return outcome.exit_code or (0 if is_whole else FAILED)
 
 

@@ -7,11 +7,13 @@ import re
 from pathlib import Path
 
 from .._errors import CiroError
-from .._runs import launch
+from .._runs import command_line, launch, selection
+from .._runs.contents import Wanted
 from .._runs.placement import Wishes
 from .._runs.run import NAME
 from .._ssh import openssh
 from .._submission import seconds_of
+from . import settings
 from .common import directory_of
 
 _MEBIBYTES = {"m": 1, "g": 1 << 10, "t": 1 << 20}
@@ -20,46 +22,72 @@ _SAVE_EVERY_SECS = 600
 
 def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
     add = parser.add_argument_group("the machine").add_argument
-    add("--gpus", type=_count, default=0, metavar="COUNT", help="none by default")
+    add("--gpus", type=_count, metavar="COUNT", help="none by default")
     add("--cpus", type=_cores, metavar="CORES", help="by default 2, or 4 with a GPU")
     add("--memory", type=_mebibytes, metavar="SIZE", help="such as 16g; by default 4g, or 12g with a GPU")
     add("--timeout", type=_seconds, metavar="DURATION", help="such as 90m or 20h; by default at most 8h")
     add("--max-price", metavar="AMOUNT", help="the most that the run may cost, such as 5EUR")
-    add("--trusted", action="store_true", help="use only workers that the operator trusts")
+    add("--trusted", action=_Switch, help="use only workers that the operator trusts")
     add("--image", help="run in this container image, which needs python3")
     add("--type", help="use this job type, if the workers have several for images")
     add = parser.add_argument_group("what it gets").add_argument
     add("--data", action="append", default=[], metavar="[NAME=]PATH", help="send this read-only, and keep it there")
     add("--needs", action="append", default=[], metavar="PATH", help="use only workers that offer this path of the lab")
-    add("--fresh-cache", action="store_true", help="empty your ~/.cache on the worker first")
+    add("--fresh-cache", action=_Switch, help="empty your ~/.cache on the worker first")
+    add("--include", action="append", default=[], metavar="PATH", help="send this, even if ignored or with a key")
     add("--exclude", action="append", default=[], metavar="PATTERN", help="leave this out, as .ciroignore does")
     add("-r", "--requirements", action="append", default=[], type=Path, metavar="FILE", help="the list of packages")
-    add("--no-packages", action="store_true", help="send no packages, as for an image that has them")
-    add("--env", action="append", default=[], type=_variable, metavar="NAME=VALUE", help="set a variable")
+    add("--no-packages", action=_Switch, help="send no packages, as for an image that has them")
+    add("--env", action="append", default=[], type=_variable, metavar="NAME[=VALUE]", help="set or pass it on")
     add("--secret", action="append", default=[], type=_secret, metavar="NAME", help="pass on your variable NAME")
+    add("--without", action="append", default=[], metavar="NAME|PATH", help="run without this variable or path")
     add("--from", dest="earlier", metavar="NAME", help="start with the files of that run, and today's code")
+    add("--less-data", action=_Switch, help="let it have less data than the run of --from")
     add = parser.add_argument_group("the run").add_argument
     add("--name", type=_name, help="by default the script's name and five letters")
-    add("-d", "--detach", action="store_true", help="print the run's name, and do not wait for it")
+    add("-d", "--detach", action=_Switch, help="print the run's name, and do not wait for it")
     add(
         "--into", type=directory_of, metavar="DIRECTORY", help="a new or empty one; by default ~/ciro-runs/PROJECT/NAME"
     )
-    add("--resumable", action="store_true", help="the program loads what it finds, so it may continue elsewhere")
+    add("--resumable", action=_Switch, help="the program loads what it finds, so it may continue elsewhere")
     if is_shell:
         parser.set_defaults(preemptible=False)
     else:
-        add("--preemptible", action="store_true", help="it may pass your limit, and gives way; implies --resumable")
+        add("--preemptible", action=_Switch, help="it may pass your limit, and gives way; implies --resumable")
     add("--priority", type=int, choices=range(1, 11), metavar="1-10", help="among your own runs; 10 is first, 5 usual")
-    add("--save-every", type=_seconds, default=_SAVE_EVERY_SECS, metavar="DURATION", help="by default 10m")
+    add("--save-every", type=_seconds, metavar="DURATION", help="by default 10m")
     _add_ssh(parser.add_argument_group("entering it"), is_shell)
+    parser.set_defaults(options=_options_by_key(parser))
+
+
+class _Switch(argparse.Action):
+    """None unless it is given, so that a file can set it."""
+
+    def __init__(self, option_strings: list[str], dest: str, help: str, const: bool = True) -> None:
+        super().__init__(option_strings, dest, nargs=0, const=const, help=help)
+
+    def __call__(self, parser: argparse.ArgumentParser, given: argparse.Namespace, *_: object) -> None:
+        if getattr(given, self.dest) not in (None, self.const):
+            parser.error(f"{self.option_strings[-1]} is given together with its opposite")
+        setattr(given, self.dest, self.const)
+
+
+def _options_by_key(parser: argparse.ArgumentParser) -> dict[str, argparse.Action]:
+    """It also adds the opposite of each switch, by which the command line overrules a file."""
+    options = {it.option_strings[-1][2:]: it for it in parser._actions if it.option_strings and it.dest != "help"}
+    for key, option in options.items():
+        opposite = key.removeprefix("no-") if key.startswith("no-") else f"no-{key}"
+        if isinstance(option, _Switch) and opposite not in options:
+            parser.add_argument(f"--{opposite}", dest=option.dest, action=_Switch, const=False, help=argparse.SUPPRESS)
+    return options
 
 
 def _add_ssh(group: "argparse._ArgumentGroup", is_shell: bool) -> None:
     openssh.add_port_option(group)
     if is_shell:
         return group.set_defaults(command=None, ssh=True, no_ssh=False)
-    group.add_argument("--ssh", action="store_true", help="use only workers whose owners allow `ciro ssh`")
-    group.add_argument("--no-ssh", action="store_true", help="let nobody enter it with your login")
+    group.add_argument("--ssh", action=_Switch, help="use only workers whose owners allow `ciro ssh`")
+    group.add_argument("--no-ssh", action=_Switch, help="let nobody enter it with your login")
 
 
 def _count(text: str) -> int:
@@ -93,9 +121,9 @@ def _seconds(text: str) -> int:
 
 def _variable(text: str) -> tuple[str, str]:
     name, equals, value = text.partition("=")
-    if not equals or not name.isidentifier():
-        raise argparse.ArgumentTypeError("expected NAME=VALUE")
-    return name, value
+    if not name.isidentifier() or not (equals or name in os.environ):
+        raise argparse.ArgumentTypeError("expected NAME=VALUE, or the name of a variable that is set")
+    return name, value if equals else os.environ[name]
 
 
 def _secret(name: str) -> tuple[str, str]:
@@ -113,7 +141,18 @@ def _name(text: str) -> str:
     return text
 
 
+def _check_variables(variables: list[tuple[str, str]]) -> None:
+    values = dict(variables)
+    if name := next((name for name, value in variables if values[name] != value), None):
+        raise CiroError("usage", f"the variable {name} is given twice", "Leave one of the values out.")
+
+
 def options_of(given: argparse.Namespace) -> launch.Options:
+    """It also adds the settings of the files to `given`."""
+    command = given.command[1:] if given.command and given.command[0] == "--" else given.command
+    _check_variables([*given.env, *given.secret, *(command_line.parse(command).env.items() if command else ())])
+    settings.apply(given, given.options, selection.find_root())
+    _check_variables([*given.env, *given.secret])
     if given.into and given.detach:
         raise CiroError("usage", "a detached run fetches nothing", "Give --into to `ciro fetch`.")
     if given.requirements and given.no_packages:
@@ -122,24 +161,25 @@ def options_of(given: argparse.Namespace) -> launch.Options:
     if needs_ssh and given.no_ssh:
         raise CiroError("usage", "--ssh and --port need SSH, which --no-ssh forbids")
     return launch.Options(
-        command=given.command[1:] if given.command and given.command[0] == "--" else given.command,
-        wishes=Wishes(given.gpus, given.cpus, given.memory, given.trusted, given.image, given.type, needs_ssh),
+        command=command,
+        wishes=Wishes(
+            given.gpus or 0, given.cpus, given.memory, bool(given.trusted), given.image, given.type, needs_ssh
+        ),
         name=given.name,
         timeout_secs=given.timeout,
         max_price=given.max_price,
-        env=dict(given.env),
-        secrets=dict(given.secret),
-        data=given.data,
-        exclude=given.exclude,
+        names_gpus=given.gpus is not None,
+        wanted=Wanted(dict(given.env), dict(given.secret), given.data, given.include, given.exclude, given.without),
         requirements=given.requirements,
         sends_packages=not given.no_packages,
         needs=given.needs,
-        has_fresh_cache=given.fresh_cache,
+        has_fresh_cache=bool(given.fresh_cache),
         earlier=given.earlier,
-        is_resumable=given.resumable or given.preemptible,
-        is_preemptible=given.preemptible,
+        allows_less_data=bool(given.less_data),
+        is_resumable=bool(given.resumable or given.preemptible),
+        is_preemptible=bool(given.preemptible),
         priority=given.priority,
-        save_every_secs=given.save_every,
-        is_detached=given.detach,
+        save_every_secs=given.save_every or _SAVE_EVERY_SECS,
+        is_detached=bool(given.detach),
         permits_ssh=not given.no_ssh,
     )

@@ -33,9 +33,11 @@ class Command(NamedTuple):
 
 def parse(typed: Sequence[str]) -> Command:
     """A leading NAME=value sets a variable, and a leading `uv run` is dropped."""
-    words, env = list(typed), {}
+    words = list(typed)
+    env: dict[str, str] = {}
     while words and (assignment := _ASSIGNMENT.fullmatch(words[0])):
-        env[assignment[1]] = assignment[2]
+        if env.setdefault(assignment[1], assignment[2]) != assignment[2]:
+            raise CiroError("usage", f"the command gives {assignment[1]} two values", "Leave one of them out.")
         del words[0]
     was_for_uv = words[:2] == ["uv", "run"]
     if was_for_uv:

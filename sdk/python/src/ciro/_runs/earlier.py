@@ -29,14 +29,19 @@ def check_trust(run: Run) -> None:
         raise CiroError("untrusted_files", detail, hint)
 
 
-def warn_of_options(run: Run, gpus: int, shared: list[dict[str, Any]]) -> None:
-    """Without its GPU or its data, a program may still succeed."""
-    earlier_gpus = (run.job.get("resources") or {}).get("gpus", 0)
-    if earlier_gpus > gpus:
-        say(f"warning: {run.name} had --gpus {earlier_gpus}, and --from takes over no option")
+def check_gpus(run: Run) -> None:
+    """For a run without `--gpus`, whose program may succeed on the CPU."""
+    if gpus := (run.job.get("resources") or {}).get("gpus", 0):
+        detail = f"{run.name} had --gpus {gpus}, and --from takes over no option"
+        raise CiroError("usage", detail, f"Add --gpus {gpus}, or --gpus 0 to continue without one.")
+
+
+def check_data(run: Run, shared: list[dict[str, Any]]) -> None:
+    """Without a part of its data, a program may still succeed."""
     earlier_bytes = _data_bytes(run.job["shared"])
     if earlier_bytes > _data_bytes(shared):
-        say(f"warning: {run.name} had more data ({size_text(earlier_bytes)}), and --from does not take over --data")
+        detail = f"{run.name} had more data ({size_text(earlier_bytes)}), and --from takes over no option"
+        raise CiroError("usage", detail, "Repeat its --data, or add --less-data to continue with what is left.")
 
 
 def _data_bytes(shared: list[dict[str, Any]]) -> int:

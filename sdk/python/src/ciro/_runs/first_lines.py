@@ -1,7 +1,5 @@
 """The first lines of a run: what is sent, what is left out, and what the run may cost."""
 
-import os
-import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -11,10 +9,7 @@ from .on_worker._ciro_run.names import some
 from .packages import RunPackages
 from .placement import Placement, Timeout, resources_text
 from .screen import counted, duration_text, say, size_text
-from .selection import Entry, Selection, shown
-
-# Code is sent again after each change. Above this size, that is worth a word.
-_MUCH_CODE_BYTES = 100 << 20
+from .selection import MUCH_CODE_BYTES, Entry, Selection, shown
 
 
 def tell_files(root: Path, files: Selection) -> None:
@@ -24,14 +19,12 @@ def tell_files(root: Path, files: Selection) -> None:
     if files.left_out:
         nearest = sorted(files.left_out, key=lambda name: name.count("/"))
         say(f"left out: {some([shown(name) for name in nearest])}")
-    if files.withheld:
-        say(on_withheld(root, files))
-    if sum(entry.size() for entry in files.code if entry.size() < _tree.LARGE_BYTES) > _MUCH_CODE_BYTES:
+    if sum(entry.size() for entry in files.code if entry.size() < _tree.LARGE_BYTES) > MUCH_CODE_BYTES:
         say("warning: the code is sent again after each change. With --data PATH, a directory stays on the worker.")
-    # To read all data would make each start slow.
-    suspects = [*files.code, *(it for tree in files.data.values() for it in tree if it.name.endswith((".pem", ".key")))]
-    if keys := [shown(entry.name) for entry in suspects if _has_secret(entry)]:
-        say(f"warning: the worker's owner can read the keys or tokens in {some(keys)}. --exclude leaves them out.")
+
+
+def tell_input(size: int) -> None:
+    say(f"standard input: {size_text(size)}")
 
 
 def tell_lab(paths: Iterable[str]) -> None:
@@ -39,28 +32,9 @@ def tell_lab(paths: Iterable[str]) -> None:
         say(f"read on the worker, and not sent: {some(distinct)}")
 
 
-def on_withheld(root: Path, files: Selection) -> str:
-    """Empty if nothing is. The paths are those that the user would type here, the nearest first."""
-    paths = [os.path.relpath(root / shown(name)) for name in files.withheld]
-    paths.sort(key=lambda path: path.count(".."))
-    if not paths:
-        return ""
-    return (
-        f"warning: data that git does not have was not sent, since strangers' workers could read it: {some(paths)}\n"
-        f"To send it, add --data {shlex.quote(paths[0])}, or --trusted."
-    )
-
-
 def _amount(entries: Iterable[Entry]) -> str:
     sizes = [entry.size() for entry in entries if entry.is_file()]
     return f"{counted(len(sizes), 'file')} ({size_text(sum(sizes))})"
-
-
-def _has_secret(entry: Entry) -> bool:
-    if not 0 < entry.size() <= _tree.KEY_BYTES_MAX:
-        return False
-    with open(entry.path, "rb") as file:
-        return bool(_tree.SECRET.search(file.read()))
 
 
 def tell_packages(site: RunPackages | None) -> None:

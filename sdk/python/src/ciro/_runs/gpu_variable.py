@@ -27,8 +27,12 @@ def check(
     if problem := _problem_with(values, gpus, has_own_views):
         raise CiroError("gpu_variable", f"the command sets {_VARIABLE}, {problem}", _HINT)
     for script in filter(_is_script, named):
-        of_script = _SETS_IT.findall(script.read_text("utf-8", "replace"))
-        # The line may never run.
+        lines = list(_SETS_IT.finditer(script.read_text("utf-8", "replace")))
+        of_script = [line[1] for line in lines]
+        certain = [line[1] for line in lines if gpus and not line[0].startswith((" ", "\t", "if "))]
+        if problem := _problem_with(certain, gpus, has_own_views):
+            raise CiroError("gpu_variable", f"{script.name} sets {_VARIABLE}, {problem}", _HINT)
+        # An indented line may never run.
         if problem := _problem_with(of_script, gpus, has_own_views):
             say(f"warning: {script.name} sets {_VARIABLE}, {problem}. {_HINT}")
         values += of_script

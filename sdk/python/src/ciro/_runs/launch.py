@@ -18,7 +18,7 @@ from .._functions.packages.bundle import VERSION
 from .._transport import Transport
 from . import (
     command_line,
-    differences,
+    contents,
     earlier,
     first_lines,
     gpu_variable,
@@ -29,13 +29,15 @@ from . import (
     run,
     selection,
     shares,
+    standard_input,
 )
 from .command_line import Placed
+from .contents import Wanted
 from .money import Funds, funds_of
 from .on_worker._ciro_run.plan import RECONNECT_SECS, RUNNER, SECRETS, Plan, Python
 from .packages import RunPackages
 from .placement import Placement, Wishes
-from .screen import is_same_place, say, size_text
+from .screen import is_same_place, size_text
 from .selection import Selection
 
 _GRACE_SECS = 30
@@ -51,10 +53,9 @@ class Options(NamedTuple):
     name: str | None
     timeout_secs: int | None
     max_price: str | None
-    env: dict[str, str]
-    secrets: dict[str, str]
-    data: list[str]
-    exclude: list[str]
+    # False if the run has no GPU only by default.
+    names_gpus: bool
+    wanted: Wanted
     requirements: list[Path]
     sends_packages: bool
     # The paths of `--needs`.
@@ -62,6 +63,7 @@ class Options(NamedTuple):
     has_fresh_cache: bool
     # The name of the run to start from.
     earlier: str | None
+    allows_less_data: bool
     is_resumable: bool
     is_preemptible: bool
     priority: int | None
@@ -75,34 +77,28 @@ class Prepared(NamedTuple):
 
     submission: dict[str, Any]
     funds: Funds
-    # What may explain an error of the command, and has scrolled away by then.
-    reminder: str
     # Whether the cluster will keep the run's files until they are fetched.
     awaits_fetch: bool
 
 
 async def prepare(transport: Transport, options: Options) -> Prepared:
     root = selection.find_root()
-    data = [selection.data_of(option, root) for option in options.data]
     typed = _command_of(options)
     cluster, caller = await asyncio.gather(transport.call("GET", "/job-types"), transport.call("GET", "/access/me"))
     is_private = cluster["closed"] or options.wishes.trusted
-    if options.secrets and not is_private:
+    if options.wanted.secrets and not is_private:
         raise CiroError("usage", "any stranger's worker could read the secrets", "Add --trusted.")
     lab = own_view.lab_of(cluster, bool(caller["client"]), options.wishes.image)
-    command = command_line.place(typed, root, data, lab)
-    files = selection.select(root, command.named, data, options.exclude, is_private, lab)
+    command, files, secrets = contents.settle(root, typed, options.wanted, is_private, lab)
     of_lab = [*options.needs, *command.of_lab, *files.links.values()]
-    needs = _needs_of(options, command, lab, of_lab)
+    needs = _needs_of(options, command, secrets, lab, of_lab)
     funds, name = await asyncio.gather(
         funds_of(transport, caller["prepaid"], options.max_price), _free_name(transport, options, command)
     )
     confirms_fetch = cluster["feature_level"] >= _LEVEL_THAT_KEEPS_FILES
     if confirms_fetch and caller["client"]:
         await _check_unfetched(transport)
-    start = await run.named(transport, options.earlier) if options.earlier else None
-    if start and not cluster["closed"] and options.wishes.trusted:
-        earlier.check_trust(start)
+    start = await _start_of(transport, options, cluster["closed"])
     limit = {} if options.is_preemptible else await shares.own_limit(transport)
     place = placement.place(cluster["job_types"], options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs))
     placement.timeout(place, options.timeout_secs, funds)
@@ -110,29 +106,36 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
 
     first_lines.tell_files(root, files)
     first_lines.tell_lab(of_lab)
-    if options.command is not None:
-        differences.warn(command, files, options.secrets)
+    input_kind = "empty" if options.command is None else standard_input.kind()
+    if input_kind == "sent":
+        first_lines.tell_input(standard_input.size())
     site = _packages_of(options, root, command, files, place)
     first_lines.tell_packages(site)
-    pieces = parcel.pieces_of(files, site.files if site else [], cluster["max_file_bytes"])
+    pieces = parcel.pieces_of(files, site.files if site else [], cluster["max_file_bytes"], input_kind == "sent")
     place = _with_cache(place, sum(piece.size for piece in pieces), files)
     start_archive = await earlier.archive_of(transport, start) if start else None
     place = _with_disk(place, pieces, start_archive.download.size if start_archive else 0)
     timeout = placement.timeout(place, options.timeout_secs, funds)
     first_lines.tell_terms(place, timeout, funds)
 
+    parcel.read(pieces)
+    shared = [piece.item() for piece in pieces]
+    if start and not options.allows_less_data:
+        earlier.check_data(start, shared)
     await parcel.upload(transport, pieces)
     plan = _plan(options, root, command, place, site)
     plan["links"] = files.links
+    plan["input"] = input_kind
     if start:
         plan["earlier_run_ns"] = int(run.time_of(start.job["submitted_at"]) * 1e9)
+        plan["included"] = [selection.name_of(selection.included_path(it, root), root) for it in options.wanted.include]
     submission = {
         **_fields_of_options(options),
-        **_fields_of_type(place, site, options.secrets),
+        **_fields_of_type(place, site, secrets),
         "name": name,
         "run": {"project": _cut(root.name, 255), "command": _cut(shlex.join(command.words), _LABEL_BYTES_MAX)},
         "timeout_secs": timeout.seconds,
-        "shared": [piece.item() for piece in pieces],
+        "shared": shared,
         "payload": base64.b64encode(json.dumps(plan).encode()).decode(),
     }
     if needs:
@@ -144,12 +147,22 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     elif options.max_price is not None:
         submission["max_price"] = str(funds.max_price)
     if start:
-        earlier.warn_of_options(start, options.wishes.gpus, submission["shared"])
         submission["resume_from"] = await earlier.start_from(transport, start, start_archive)
         # The files may have come from this machine.
         _with_disk(place, pieces, submission["resume_from"]["size"])
     awaits_fetch = confirms_fetch and bool(caller["client"])
-    return Prepared(submission, funds, first_lines.on_withheld(root, files), awaits_fetch)
+    return Prepared(submission, funds, awaits_fetch)
+
+
+async def _start_of(transport: Transport, options: Options, is_closed: bool) -> run.Run | None:
+    if not options.earlier:
+        return None
+    start = await run.named(transport, options.earlier)
+    if not is_closed and options.wishes.trusted:
+        earlier.check_trust(start)
+    if not options.names_gpus:
+        earlier.check_gpus(start)
+    return start
 
 
 async def _check_unfetched(transport: Transport) -> None:
@@ -164,14 +177,17 @@ def _command_of(options: Options) -> command_line.Command:
         command_line.check_python(command.words[0])
     if not options.earlier:
         command_line.check_script(command.words)
-    if not options.wishes.gpus and any(word.partition("=")[0] == "--gpus" for word in command.words):
-        say("warning: the run gets no GPU, because --gpus stands after the command's first word")
-    return command._replace(env=options.env | command.env)
+    if not options.names_gpus and any(word.partition("=")[0] == "--gpus" for word in command.words):
+        detail = "the run would get no GPU, because --gpus stands after the command's first word"
+        raise CiroError("usage", detail, "Add --gpus COUNT before the command, or --gpus 0 to run without one.")
+    return command
 
 
-def _needs_of(options: Options, command: Placed, lab: own_view.Lab, of_lab: list[str]) -> own_view.Needs | None:
+def _needs_of(
+    options: Options, command: Placed, secrets: dict[str, str], lab: own_view.Lab, of_lab: list[str]
+) -> own_view.Needs | None:
     """None if any worker will do."""
-    variables = command.env | options.secrets
+    variables = command.env | secrets
     names_gpus = gpu_variable.check(command.words, variables, command.named, options.wishes.gpus, lab.has_own_views)
     if command.temporary and not lab.has_own_views:
         detail = f"what is written to {command.temporary[0]} would not come back, since no worker has a sandbox"
@@ -278,6 +294,8 @@ def _plan(options: Options, root: Path, command: Placed, place: Placement, site:
         "project": root.name,
         "head": selection.head_of(root),
         "links": {},
+        "included": [],
+        "input": "empty",
         "temporary": [str(it) for path in map(Path, command.temporary) for it in (path.parent, path) if it.is_dir()],
         "python": python,
         "terminal": list(shutil.get_terminal_size()) if has_terminal else None,

@@ -18,13 +18,13 @@ from .._errors import ApiError, CiroError
 from .._tasks import in_order
 from .._transport import Transport
 from .._uploads import Uploads, digest_of
-from . import screen
+from . import screen, standard_input
 from .digests import Remembered, cache_directory
-from .on_worker._ciro_run.plan import CODE, DATA, RUNNER, TIMES
+from .on_worker._ciro_run.plan import CODE, DATA, INPUT, RUNNER, TIMES
 from .selection import Entry, Selection, shown
 
-# The limits of a job's shared files, less the names of the runner, the packages, the code and its times.
-_ITEMS_MAX, _DATA_ARCHIVES_MAX = 512, 59
+# The limits of a job's shared files, less the names of the runner, the packages, the code, its times and the input.
+_ITEMS_MAX, _DATA_ARCHIVES_MAX = 512, 58
 _ARCHIVE_ENTRIES_MAX = 50_000
 # Data is cut into archives of this size, or into this many if they would be more.
 _ARCHIVE_BYTES, _ARCHIVES_WANTED = 256 << 20, 32
@@ -109,6 +109,23 @@ class _Times(Piece):
         return io.BytesIO(self._content)
 
 
+class _Input(Piece):
+    """The file on standard input."""
+
+    def __init__(self) -> None:
+        super().__init__(INPUT, [], is_archive=False)
+        self.size = standard_input.size()
+
+    def recall(self) -> bool:
+        return bool(self.sha256)
+
+    def open(self) -> IO[bytes]:
+        return standard_input.opened()
+
+    def has_changed(self) -> CiroError:
+        return CiroError("changed", "the standard input has changed while it was sent", "Run the command again.")
+
+
 class _Digest:
     def __init__(self, advance: Callable[[int], object]) -> None:
         self.sha256, self.size, self._advance = hashlib.sha256(), 0, advance
@@ -119,9 +136,12 @@ class _Digest:
         self._advance(len(data))
 
 
-def pieces_of(selection: Selection, packages: Sequence[tuple[Path, dict[str, Any]]], file_max: int) -> list[Piece]:
+def pieces_of(
+    selection: Selection, packages: Sequence[tuple[Path, dict[str, Any]]], file_max: int, has_input: bool = False
+) -> list[Piece]:
     """Reads no file. `file_max` is the cluster's limit for one file."""
     pieces = [_runner(), _Times(selection.code), *(_Package(path, item) for path, item in packages)]
+    pieces += [_Input()] if has_input else []
     large = _largest(selection, _ITEMS_MAX - len(pieces) - 1 - _DATA_ARCHIVES_MAX)
     trees = {CODE: selection.code}
     trees.update((f"{DATA}{number}", entries) for number, entries in enumerate(_data_trees(selection, large, file_max)))
@@ -176,7 +196,7 @@ def _check_size(piece: Piece, selection: Selection, file_max: int) -> None:
         )
         raise too_large(detail, Selection(code=selection.code), "Name directories that it only reads with --data.")
     if piece.size > file_max:
-        name = max(piece.entries, key=Entry.size).name
+        name = max(piece.entries, key=Entry.size).name if piece.entries else piece.name
         detail = f"{shown(name) if name != piece.name else name} has {screen.size_text(piece.size)}, and {limit}"
         raise CiroError("too_large", detail, "Split it, leave it out with --exclude, or ask the operator for more.")
 
@@ -194,12 +214,16 @@ def too_large(detail: str, selection: Selection, advice: str) -> CiroError:
     return CiroError("too_large", detail, hint)
 
 
-async def upload(transport: Transport, pieces: Sequence[Piece]) -> None:
-    """Gives each piece its digest. A later call continues where this one has ended."""
+def read(pieces: Sequence[Piece]) -> None:
+    """Gives each piece its digest and its exact size."""
     unread = [piece for piece in pieces if not piece.recall()]
     with screen.progress("reading", sum(piece.size for piece in unread)) as advance:
         for piece in unread:
             piece.read(advance)
+
+
+async def upload(transport: Transport, pieces: Sequence[Piece]) -> None:
+    """For pieces that were read. A later call continues where this one has ended."""
     distinct = {piece.sha256: piece for piece in pieces}.values()
     asked = in_order((_offset_of(transport, piece) for piece in distinct), _ASKED_AT_ONCE)
     lacking = [(piece, offset) async for piece, offset in asked if offset is not None]

@@ -110,6 +110,26 @@ def say(text: str) -> None:
             print(f"ciro: {plain(line)}", file=sys.stderr, flush=True)
 
 
+def can_ask() -> bool:
+    """A process in the background would be stopped by its read."""
+    if not (os.isatty(0) and os.isatty(2)):
+        return False
+    try:
+        return sys.platform == "win32" or os.tcgetpgrp(0) == os.getpgrp()
+    except OSError:
+        return True
+
+
+def ask(question: str) -> bool:
+    """There is no default, because either answer can do harm. The end of the input counts as Ctrl-C."""
+    while True:
+        print(f"ciro: {plain(question)} [y/n] ", end="", file=sys.stderr, flush=True)
+        if not (line := sys.stdin.readline()):
+            raise KeyboardInterrupt
+        if (answer := line.strip().lower()) in ("y", "yes", "n", "no"):
+            return answer.startswith("y")
+
+
 def plain(text: str) -> str:
     """One line without any control."""
     return re.sub("[\r\t\b]", " ", _SPECIAL.sub("", text.replace("\n", " ")))

@@ -2,9 +2,10 @@
 
 Invariants
 
-* `.ciroignore`, `--exclude` and the private names win over everything else.
-* What git ignores, and what a link out of the project leads to, goes only if `--data` or a `!` pattern asks
-  for it, or if only known workers can get it.
+* `.ciroignore` and `--exclude` win over everything else.
+* A file with a private name goes only if `--include` or a `!` pattern names it.
+* What git ignores, and what a link out of the project leads to, goes only if `--data`, `--include` or a `!` pattern
+  asks for it, or if it is data or an argument and only known workers can get it.
 
 Names are paths below the job's `outputs`, with forward slashes. This reads no file's content, and must stay quick for
 some ten thousand files.
@@ -12,25 +13,23 @@ some ten thousand files.
 
 import dataclasses
 import os
-import shutil
 import stat
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from .. import _ignore, _tree
+from .. import _ciroignore, _credentials, _git, _ignore, _tree
 from .._errors import CiroError
-from .._ignore import Matcher
+from .._ignore import Matcher, Pattern
 from .on_worker._ciro_run.plan import HOME, PROJECT, SOURCE_SUFFIXES, Head
-from .on_worker._ciro_run.plan import is_private as is_private_name
 from .own_view import Lab
 
-_DATA_NAMES = ("data", "dataset", "datasets")
 _ENVIRONMENT_MARKS = ("pyvenv.cfg", "conda-meta")
 # An ignored path that an argument names may be last week's results, which the command replaces. So it is copied as code
 # is, unless it is larger than this.
 _COPIED_FILES_MAX, _COPIED_BYTES_MAX = 1000, 4 << 30
+# Code is sent again after each change.
+MUCH_CODE_BYTES = 100 << 20
 
 
 class Entry(NamedTuple):
@@ -60,16 +59,28 @@ class Selection:
     # Read-only, by the name of its top.
     data: dict[str, list[Entry]] = dataclasses.field(default_factory=dict)
     left_out: list[str] = dataclasses.field(default_factory=list)
+    # Those of them, and of the withheld ones, that git ignores, that have a private name, or that lie behind a link.
+    unsent: list[str] = dataclasses.field(default_factory=list)
+    # The files that the user has named, so that they go even with credentials.
+    named: set[str] = dataclasses.field(default_factory=set)
     # The arguments and data directories of which something is left out only because strangers could read it.
     withheld: list[str] = dataclasses.field(default_factory=list)
     # The targets of the links into the lab's directories.
     links: dict[str, str] = dataclasses.field(default_factory=dict)
 
+    def copy_data(self) -> bool:
+        """Turns the data into code, which keeps its times. False if it is too large for that."""
+        entries = [entry for tree in self.data.values() for entry in tree]
+        if len(entries) > _COPIED_FILES_MAX or sum(map(Entry.size, entries)) > MUCH_CODE_BYTES:
+            return False
+        self.code += entries
+        self.data.clear()
+        return True
+
 
 def root_here() -> Path:
     """The git repository, or else the current directory."""
-    here = Path.cwd()
-    return next((above for above in [here, *here.parents] if (above / ".git").exists()), here)
+    return _git.top_of(Path.cwd()) or Path.cwd()
 
 
 def find_root() -> Path:
@@ -98,6 +109,24 @@ def data_of(option: str, root: Path) -> Data:
     return Data(source, place)
 
 
+def all_data(options: Sequence[str], root: Path) -> list[Data]:
+    sources: dict[Path, Path] = {}
+    for source, place in (data_of(option, root) for option in options):
+        if sources.setdefault(place, source) != source:
+            detail = f"--data gives the name {place.name} to both {sources[place]} and {source}"
+            raise CiroError("no_data", detail, "Give one of them another name: --data NAME=PATH.")
+    return [Data(source, place) for place, source in sources.items()]
+
+
+def included_path(option: str, root: Path) -> Path:
+    path = Path(os.path.abspath(os.path.expanduser(option)))
+    if not path.exists():
+        raise CiroError("no_data", f"--include names {option}, which does not exist")
+    if root not in path.parents:
+        raise CiroError("no_data", f"--include names {option}, which is not in the project", f"Write: --data {option}")
+    return path
+
+
 def name_of(place: Path, root: Path) -> str:
     if place.is_relative_to(root):
         return (PROJECT / place.relative_to(root)).as_posix()
@@ -110,25 +139,34 @@ def shown(name: str) -> str:
 
 
 def select(
-    root: Path, named: Sequence[Path], data: Sequence[Data], exclude: Sequence[str], is_private: bool, lab: Lab
+    root: Path,
+    named: Sequence[Path],
+    data: Sequence[Data],
+    exclude: Sequence[str],
+    is_private: bool,
+    lab: Lab,
+    included: Sequence[Path] = (),
 ) -> Selection:
     """`named` are the paths in the command. `is_private`: only admitted or trusted workers can get the run."""
-    walk = _Walk(root, named, data, exclude, is_private, lab)
-    of_git = Matcher(_global_patterns(root) + _tree.patterns_of_repository(root))
-    walk.directory(root.as_posix(), PROJECT, _Rules(_own_rules(root, root), of_git, parents=(_identity(root.stat()),)))
+    walk = _Walk(root, [*named, *included], data, is_private, lab)
+    sending = [_ignore.pattern_of(os.fsencode(f"!/{_ignore.escaped(it.name)}"), it.parent) for it in included]
+    excluded = _ciroignore.parse_exclude(exclude, root)
+    own = _own_rules(root, root, sending, excluded)
+    walk.directory(root.as_posix(), PROJECT, _Rules(own, _git.ignored_in(root), parents=(_identity(root.stat()),)))
     for source, place in data:
         name = name_of(place, root)
-        walk.entry(source.as_posix(), name, _Rules(_own_rules(source.parent, root), None, data=name), is_link=False)
+        own = _own_rules(source.parent, root, sending, excluded)
+        walk.entry(source.as_posix(), name, _Rules(own, None, data=name), is_link=False)
     return walk.selection
 
 
-def _own_rules(directory: Path, root: Path) -> Matcher:
-    """The defaults, and the files `.ciroignore` of the project from its root down to `directory`."""
-    patterns = _ignore.parse(_tree.PRIVATE + b"\n" + _tree.LOCAL, directory)
+def _own_rules(directory: Path, root: Path, included: list[Pattern], excluded: list[Pattern]) -> Matcher:
+    """The defaults, the options, and the files `.ciroignore` of the project from its root down to `directory`."""
+    patterns = _ignore.parse(_tree.PRIVATE + b"\n" + _tree.LOCAL, directory) + included
     for above in reversed([directory, *directory.parents]):
         if above.is_relative_to(root):
-            patterns += _tree.patterns_in(above, ".ciroignore")
-    return Matcher(patterns)
+            patterns += _ciroignore.patterns_in(above)
+    return Matcher(patterns, excluded)
 
 
 class _Rules(NamedTuple):
@@ -136,7 +174,7 @@ class _Rules(NamedTuple):
 
     own: Matcher
     # None if git's rules no longer count.
-    of_git: Matcher | None
+    of_git: _git.Ignored | None
     # Git ignores the directory, which is entered only for the files that are wanted in it.
     is_ignored: bool = False
     # The name of the data directory that it belongs to.
@@ -150,54 +188,51 @@ def _identity(about: os.stat_result) -> tuple[int, int]:
 
 
 class _Walk:
-    def __init__(
-        self,
-        root: Path,
-        named: Sequence[Path],
-        data: Sequence[Data],
-        exclude: Sequence[str],
-        is_private: bool,
-        lab: Lab,
-    ) -> None:
+    def __init__(self, root: Path, named: Sequence[Path], data: Sequence[Data], is_private: bool, lab: Lab) -> None:
         self.selection = Selection()
         self._root, self._is_private, self._lab = root, is_private, lab
-        self._excluded = Matcher(_tree.parse_exclude(exclude, root))
         self._named = {name_of(path, root) for path in [*named, Path.cwd()]}
         self._given = {name_of(it.place, root) for it in data}
-        self._tracked = _tracked_names(root)
-        self._above_wanted = _directories_above(self._tracked | self._named)
+        self._above_wanted = _directories_above(self._named)
 
     def directory(self, path: str, name: str, rules: _Rules) -> None:
         children = {child.name: child.is_symlink() for child in os.scandir(path)}
-        if ".ciroignore" in children and name != PROJECT:
-            rules = rules._replace(own=rules.own.plus(_tree.patterns_in(Path(path), ".ciroignore")))
-        if ".gitignore" in children and rules.of_git:
-            rules = rules._replace(of_git=rules.of_git.plus(_tree.patterns_in(Path(path), ".gitignore")))
+        if name != PROJECT and not children.keys().isdisjoint((_ciroignore.NAME, *_ciroignore.MISNAMED)):
+            rules = rules._replace(own=rules.own.plus(_ciroignore.patterns_in(Path(path))))
+        if name != PROJECT and rules.of_git and not rules.is_ignored:
+            rules = rules._replace(of_git=rules.of_git.entering(path, ".git" in children, os.path.islink(path)))
         for child in sorted(children):
             if (below := f"{name}/{child}") not in self._given:
                 self.entry(f"{path}/{child}", below, rules, children[child])
 
     def entry(self, path: str, name: str, rules: _Rules, is_link: bool) -> None:
         if is_link and rules.data not in self._given and (target := self._target_in_lab(path)):
-            if not (self._excluded.ignores(path, True) or rules.own.ignores(path, True)):
+            if not rules.own.ignores(path, True):
                 return self.selection.links.update({name: target})
         try:
             entry = Entry(name, path, os.stat(path))
         except OSError:
             return self._leave_out(name)
         is_directory = stat.S_ISDIR(entry.about.st_mode)
-        verdict = self._excluded.ignores(path, is_directory) if self._excluded.patterns else None
-        verdict = rules.own.ignores(path, is_directory) if verdict is None else verdict
-        if verdict or not (is_directory or entry.is_file()) or (is_link and _leads_to_private_name(path)):
+        pattern = rules.own.deciding(path, is_directory)
+        if (pattern and pattern.is_typed and not pattern.is_negated) or not (is_directory or entry.is_file()):
             return self._leave_out(name)
-        if is_directory and (_identity(entry.about) in rules.parents or (verdict is None and _is_environment(path))):
+        if pattern and pattern.sends_by_name():
+            self.selection.named.add(name)
+        elif (pattern and _credentials.has_name(name.rpartition("/")[2])) or (
+            is_link and _credentials.are_behind(path)
+        ):
+            return self._keep_private(entry)
+        if pattern and not pattern.is_negated:
             return self._leave_out(name)
-        if is_directory and not rules.data and name.rpartition("/")[2].lower() in _DATA_NAMES:
+        if is_directory and (_identity(entry.about) in rules.parents or (not pattern and _is_environment(path))):
+            return self._leave_out(name)
+        if is_directory and not rules.data and name.rpartition("/")[2].lower() in _credentials.DATA_NAMES:
             rules = rules._replace(data=name)
-        if verdict is False:
-            return self._take(entry, rules._replace(of_git=None))
+        if pattern:
+            return self._take(entry, rules._replace(of_git=None) if pattern.is_typed else _as_wanted(entry, rules))
         if is_link and not is_directory and not self._is_private and rules.of_git and self._leads_outside(path):
-            return self._withhold(rules.data or name)
+            return self._withhold(name, rules.data or name)
         if rules.of_git and self._is_unasked(entry, rules, rules.of_git, is_link and is_directory):
             return self._take_if_wanted(entry, rules)
         return self._take(entry, rules)
@@ -207,12 +242,10 @@ class _Walk:
         targets = (os.readlink(link), os.path.realpath(link)) if self._lab.directories else ()
         return next((it for it in targets if self._lab.directory_of(it) and self._leads_outside(link)), None)
 
-    def _is_unasked(self, entry: Entry, rules: _Rules, of_git: Matcher, is_linked_directory: bool) -> bool:
+    def _is_unasked(self, entry: Entry, rules: _Rules, of_git: _git.Ignored, is_linked_directory: bool) -> bool:
         if is_linked_directory and self._leads_outside(entry.path):
             return True
-        if entry.name in self._tracked:
-            return False
-        return rules.is_ignored or bool(of_git.ignores(entry.path, not entry.is_file()))
+        return rules.is_ignored or of_git.has(entry.path, not entry.is_file())
 
     def _leads_outside(self, link: str) -> bool:
         return not Path(link).resolve().is_relative_to(self._root)
@@ -221,15 +254,14 @@ class _Walk:
         # Build tools write a package's version into such a file, and the package imports it.
         is_wanted = rules.data or entry.name in self._named or entry.name.endswith("/_version.py")
         if is_wanted and self._is_private:
-            if not rules.data and _is_too_large_to_copy(entry):
-                rules = rules._replace(data=entry.name)
-            self._take(entry, rules._replace(of_git=None))
+            self._take(entry, _as_wanted(entry, rules))
         elif entry.name in self._above_wanted:
             self._take(entry, rules._replace(is_ignored=True))
         elif is_wanted:
-            self._withhold(rules.data or entry.name)
+            self._withhold(entry.name, rules.data or entry.name)
         else:
             self._leave_out(entry.name)
+            self.selection.unsent.append(entry.name)
             # A program may expect the directory for its results.
             if not entry.is_file():
                 self.selection.code.append(entry)
@@ -243,13 +275,26 @@ class _Walk:
         below = rules._replace(of_git=of_git, parents=(*rules.parents, _identity(entry.about)))
         self.directory(entry.path, entry.name, below)
 
-    def _withhold(self, name: str) -> None:
-        if name not in self.selection.withheld:
-            self.selection.withheld.append(name)
+    def _withhold(self, name: str, top: str) -> None:
+        self.selection.unsent.append(name)
+        if top not in self.selection.withheld:
+            self.selection.withheld.append(top)
+            self._leave_out(top)
+
+    def _keep_private(self, entry: Entry) -> None:
+        self._leave_out(entry.name)
+        if not entry.name.endswith("/.git") and (entry.size() or not entry.is_file()):
+            self.selection.unsent.append(entry.name)
 
     def _leave_out(self, name: str) -> None:
         if not name.endswith(("/.git", "/__pycache__", "/.DS_Store")):
             self.selection.left_out.append(name)
+
+
+def _as_wanted(entry: Entry, rules: _Rules) -> _Rules:
+    """For an ignored path that goes all the same."""
+    is_large = not rules.data and _is_too_large_to_copy(entry)
+    return rules._replace(of_git=None, data=entry.name if is_large else rules.data)
 
 
 def _is_environment(directory: str) -> bool:
@@ -257,33 +302,11 @@ def _is_environment(directory: str) -> bool:
     return any(os.path.exists(f"{directory}/{mark}") for mark in _ENVIRONMENT_MARKS)
 
 
-def _leads_to_private_name(link: str) -> bool:
-    return any(map(is_private_name, os.path.realpath(link).split(os.sep)))
-
-
-def _global_patterns(root: Path) -> list[_ignore.Pattern]:
-    """What the user's git ignores in every repository, such as files with keys."""
-    usual = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "git/ignore")
-    path = root / (_ask_git(root, "config", "--path", "core.excludesFile").strip() or usual)
-    return _ignore.parse(path.read_bytes(), root) if path.is_file() else []
-
-
 def head_of(root: Path) -> Head | None:
     """None without a repository, or before its first commit."""
-    commit, _, branch = _ask_git(root, "rev-parse", "HEAD", "--symbolic-full-name", "HEAD").strip().partition("\n")
-    return {"commit": commit, "branch": branch.removeprefix("HEAD")} if branch and commit != "HEAD" else None
-
-
-def _tracked_names(root: Path) -> set[str]:
-    listed = _ask_git(root, "ls-files", "-z", "--recurse-submodules")
-    return {f"{PROJECT}/{name}" for name in listed.split("\0") if name}
-
-
-def _ask_git(root: Path, *arguments: str) -> str:
-    """Empty without a repository, or without git."""
-    if not (root / ".git").exists() or not shutil.which("git"):
-        return ""
-    return os.fsdecode(subprocess.run(["git", *arguments], cwd=root, capture_output=True).stdout)
+    answer = _git.ask(root, "rev-parse", "HEAD", "--symbolic-full-name", "HEAD") if (root / ".git").exists() else ""
+    commit, _, branch = answer.strip().partition("\n")
+    return {"commit": commit, "branch": branch.removeprefix("HEAD")} if branch else None
 
 
 def _directories_above(names: set[str]) -> set[str]:

@@ -23,7 +23,9 @@ from .on_worker._ciro_run.plan import CHANGES, END, HOME, LEFT_OUT, LOG, PROJECT
 _HOME, _PARENT, TMP = "ciro-home", "ciro-parent", "ciro-tmp"
 _VAR_TMP = "var-tmp"
 _TEXT_BYTES_MAX = 16 << 10
-_NOT_ON_WINDOWS = re.compile(r'[<>:"\\|?*\x00-\x1f]|[ .]$|^(con|prn|aux|nul|com\d|lpt\d|conin\$|conout\$)(\.|$)', re.I)
+_NOT_ON_WINDOWS = re.compile(
+    r'[<>:"\\|?*\x00-\x1f]|[ .]$|^(con|prn|aux|nul|com\d|lpt\d|conin\$|conout\$)(?=\.|$)', re.I
+)
 
 
 class Draft:
@@ -95,8 +97,17 @@ class Draft:
 
 
 def _is_safe(part: str) -> bool:
-    is_special = part in ("/", "//", "..") or is_private(part.lower())
-    return not is_special and not (os.name == "nt" and _NOT_ON_WINDOWS.search(part))
+    return part not in ("/", "//", "..") and not is_private(part.lower())
+
+
+def for_windows(part: str) -> str:
+    """Spells what Windows forbids in a name as a URL does, such as `12%3A00` for `12:00`."""
+    return _NOT_ON_WINDOWS.sub(lambda found: f"%{ord(found[0][0]):02X}{found[0][1:]}", part)
+
+
+def from_windows(part: str) -> str:
+    plain = re.sub("%([0-7][0-9A-F])", lambda code: chr(int(code[1], 16)), part)
+    return plain if for_windows(plain) == part and "/" not in plain and plain.strip(".") else part
 
 
 def _notes_in(content: bytes) -> list[str]:
@@ -107,7 +118,7 @@ def _notes_in(content: bytes) -> list[str]:
 
 def _local_name(parts: tuple[str, ...]) -> str | None:
     """The path below the run's directory for one below `outputs`. None for our files that no later run needs."""
-    top, *rest = parts
+    top, *rest = parts = tuple(map(for_windows, parts)) if os.name == "nt" else parts
     if parts == (CHANGES,):
         return CHANGES
     if top == TEMPORARY and rest[1:]:
@@ -121,7 +132,7 @@ def _local_name(parts: tuple[str, ...]) -> str | None:
 
 def name_on_worker(parts: tuple[str, ...]) -> str | None:
     """The path below `outputs` for one below the run's directory. None for a file that no run starts with."""
-    top, *rest = parts
+    top, *rest = parts = tuple(map(from_windows, parts)) if os.name == "nt" else parts
     if parts == (CHANGES,):
         return CHANGES
     if top == LOG or top.startswith(".ciro-") or any(map(is_private, parts)):

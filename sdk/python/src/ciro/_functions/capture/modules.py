@@ -20,8 +20,9 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
+from ... import _git
 from ..._transport import log
-from ..._tree import Tree, is_excluded, is_ignored_by_git
+from ..._tree import Tree, is_sent_as_module
 from ..._uploads import seekable
 from ..known_uploads import stamp_of_files
 from ..packages import installed
@@ -104,7 +105,7 @@ class OwnModules:
                 else:
                     shutil.copy(path, Path(directory, name))
             installed.write_metadata(list(self.files.values()), Path(directory))
-            return seekable(Tree(Path(directory), False, []))
+            return seekable(Tree(Path(directory), False, [], is_checked=False))
 
 
 def collect(used: Iterable[str], exclude: Sequence[str]) -> OwnModules:
@@ -166,9 +167,9 @@ def _add_bytecode(path: Path, name: str) -> None:
 def _files_of(module: str, exclude: Sequence[str], known: Container[Path]) -> Iterator[tuple[Path, Path]]:
     found = [*_package_files(module, exclude)] if "." not in module else []
     for name, path in [*found, *_imported_file(module)]:
-        if name in known or is_excluded(path, _root_of(name, path), exclude):
+        if name in known or not is_sent_as_module(path, _root_of(name, path), exclude):
             continue
-        if (name, path) not in found and is_ignored_by_git(path):
+        if (name, path) not in found and _git.ignores(path):
             log.warning("%s is sent although git ignores it, because it is imported; .ciroignore keeps it here", path)
         yield name, path
 
@@ -192,8 +193,9 @@ def _package_files(top: str, exclude: Sequence[str]) -> Iterator[tuple[Path, Pat
     for place in filter(Path.is_dir, _places_of(top)):
         # Without __init__.py, this may be a directory of data that only has a module's name, such as datasets.
         is_package = (place / "__init__.py").exists()
-        names = Tree(place, True, exclude if is_package else ["*", "!*/", "!*.py", *exclude]).files()
-        yield from ((top / name, place / name) for name in names if is_package or not is_ignored_by_git(place / name))
+        names = Tree(place, True, exclude if is_package else ["*", "!*/", "!*.py", *exclude], is_checked=False).files()
+        ignored = set() if is_package else _git.ignored_among(place, names)
+        yield from ((top / name, place / name) for name in names if name not in ignored)
 
 
 def _imported_file(module: str) -> Iterator[tuple[Path, Path]]:

@@ -189,7 +189,7 @@ def _remove_traces(tree: Path) -> None:
 
 def pack(directory: Path, top: str, to: Path) -> list[dict[str, Any]]:
     """Returns the items of `shared`, and moves their files to `to`, named by their digests."""
-    tree, archive, items = Tree(directory, False, [], reports=False), directory.with_suffix(".tar"), []
+    tree, archive, items = Tree(directory, False, [], is_checked=False), directory.with_suffix(".tar"), []
     # A file that is sent by itself is not executable.
     large = tree.take_large(top, keeps=lambda path: path.parent.name == "bin")
     with archive.open("wb") as written:

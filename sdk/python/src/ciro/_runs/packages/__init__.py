@@ -94,7 +94,14 @@ def for_run(
     return _packages_of(plan, paths, needs_gpu)
 
 
-def _relative(sources: Sequence[Path], root: Path) -> set[str]:
+def files_used_by(root: Path, cwd: Path, command: Sequence[str], sources: Sequence[str]) -> set[str]:
+    """Those of `sources` that the command may run or load, relative to the root. Blocks."""
+    here, files = Installation(), _relative(sources, root)
+    _, paths = declared.own_packages(root, cwd, files, here)
+    return imports.files_used_by(command, root, cwd.relative_to(root).as_posix(), files, paths, here)
+
+
+def _relative(sources: Sequence[Path | str], root: Path) -> set[str]:
     prefix = os.path.join(root, "")
     return {it.removeprefix(prefix).replace(os.sep, "/") for it in map(str, sources) if it.startswith(prefix)}
 

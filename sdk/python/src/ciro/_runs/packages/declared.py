@@ -1,14 +1,14 @@
 """What a project declares: its file of requirements, and its own package. No code of the project runs."""
 
 import re
-import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from ..._errors import CiroError
 from ..._functions.packages import installed
 from ..._functions.packages.requirements import Requirements, has_table, text_of
+from .. import own_settings
 from .installation import Installation
 
 _UNREAD = ("setup.py", "setup.cfg", "environment.yml", "environment.yaml", "poetry.lock", "Pipfile", "pixi.toml")
@@ -102,15 +102,11 @@ def _declares_package(directory: Path) -> bool:
 
 
 def _in_pyproject(path: Path) -> dict[str, Own]:
-    """Python 3.10 cannot read TOML. There, and for a dynamic version, only an installation gives the metadata."""
-    project: dict[str, Any] = {}
-    if sys.version_info >= (3, 11):
-        import tomllib
-
-        try:
-            project = tomllib.loads(text_of(path)).get("project", {})
-        except (FileNotFoundError, tomllib.TOMLDecodeError):
-            return {}
+    """For a dynamic version, only an installation gives the metadata."""
+    try:
+        project = own_settings.parse(text_of(path), path).get("project", {})
+    except (FileNotFoundError, CiroError):
+        return {}
     if "name" not in project or "version" not in project:
         return {}
     groups = {"console_scripts": project.get("scripts", {}), **project.get("entry-points", {})}

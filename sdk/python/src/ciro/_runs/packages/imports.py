@@ -45,6 +45,17 @@ def used_by(
     return used
 
 
+def files_used_by(
+    command: Sequence[str], root: Path, start: str, files: set[str], paths: list[str], here: Installation
+) -> set[str]:
+    """The scripts, modules and configurations among `files` that the same search reads."""
+    reader = mentions.Reader(root)
+    search = _Search(reader, start, files, paths, here)
+    search.run(command)
+    reader.remember()
+    return search.files(command)
+
+
 class _Search:
     def __init__(
         self, reader: mentions.Reader, start: str, files: set[str], paths: list[str], here: Installation
@@ -87,6 +98,12 @@ class _Search:
         self._guess(not is_known or any(word in _TEST_RUNNERS for word in named.words))
         undeclared = {it for name in self._packages for it in _UNDECLARED.get(name, []) if it in self._here.packages}
         return Used(certain, imported, (self._packages | undeclared) - {CLIENT} | imported, missing)
+
+    def files(self, command: Sequence[str]) -> set[str]:
+        """After `run`. Tests and documentation count only if the command is about them."""
+        words = {word for found, _ in self._found for word in found.words} | set(command)
+        is_about_them = not words.isdisjoint(_TEST_RUNNERS) or any(map(_is_for_developers, command))
+        return {file for file in self._seen if is_about_them or not _is_for_developers(file)}
 
     def _follow_certain(self, command: mentions.Mentions) -> set[str]:
         """Follows the commands, and the imports without a condition. Returns the modules that are missing."""

@@ -20,7 +20,7 @@ _BYTES_MAX = 256 << 10
 # Some file systems have coarse times, so a file that is younger may change again unnoticed.
 _SETTLED_NS = 2_000_000_000
 
-_COMMENT_OR_STRING = re.compile(
+COMMENT_OR_STRING = re.compile(
     r"""#[^\n]*|\"\"\"(?:[^"\\]|\\.|"(?!""))*\"\"\"|'''(?:[^'\\]|\\.|'(?!''))*'''"""
     r"""|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'""",
     re.DOTALL,
@@ -78,8 +78,8 @@ class Reader:
 
 
 def in_python(text: str) -> Mentions:
-    strings = [it.strip("'\"") for it in _COMMENT_OR_STRING.findall(text) if it[0] != "#" and "\n" not in it]
-    code = _COMMENT_OR_STRING.sub("''", text).replace("\\\n", " ")
+    strings = [it.strip("'\"") for it in COMMENT_OR_STRING.findall(text) if it[0] != "#" and "\n" not in it]
+    code = COMMENT_OR_STRING.sub("''", text).replace("\\\n", " ")
     optional, required = set(_NAMED_IMPORT.findall(text)), set[str]()
     for before, indent, module, listed in _IMPORT.findall(code):
         names = re.findall(r"(?:^|[(,])\s*([\w.]+|\*)", listed)

@@ -5,7 +5,7 @@ In a sandbox the data lies under `outputs` already. Elsewhere each data file is 
 Invariants
 
 * A file that an earlier attempt has saved stays. So does one of an earlier run, unless today's code has a source file
-  of that name.
+  of that name. If the user has changed another file of that name too, the run does not start.
 * Likewise, a file that it has removed stays removed.
 * An earlier run leaves no empty directory: it may be the rest of data that this run does not have.
 * A copy is in the list of sent files before it exists, and appears whole. So no save takes it for a result.
@@ -14,22 +14,41 @@ Invariants
 from __future__ import annotations
 
 import contextlib
+import filecmp
 import json
 import os
+import shlex
 import shutil
 import sys
 import time
 from collections.abc import Iterator
 
 from . import changes
+from .environment import Unsuitable
 from .names import some
-from .plan import CODE, DATA, END, HOME, LEFT_OUT, LOG, OWNER, PROJECT, SENT, SOURCE_SUFFIXES, TIMES, Head, Plan
+from .plan import (
+    CODE,
+    DATA,
+    END,
+    HOME,
+    LEFT_OUT,
+    LOG,
+    OWNER,
+    PROJECT,
+    SENT,
+    SHELL_SUFFIXES,
+    SOURCE_SUFFIXES,
+    TIMES,
+    Head,
+    Plan,
+)
 
 # A container cannot lay one directory over another. With more data, a copy would make each start slow.
 _COPIED_BYTES_MAX = 1 << 30
 # /etc/profile replaces the PATH in the login shells of tmux and of editors.
 _PROFILES = (f"{HOME}/.profile", f"{HOME}/.zprofile")
 _PROFILE = b'PATH="${CIRO_PATH:-$PATH}"\n'
+_SCRIPT_BYTES_MAX = 1 << 20
 
 Sources = dict[str, "os.DirEntry[str]"]
 
@@ -55,6 +74,8 @@ def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
     sources = dict(_files_with_directories(os.path.join(files, CODE), outputs))
     saved = {name for name in sources if os.path.lexists(os.path.join(outputs, name))}
     replaced = {name for name in saved if is_new_job and name.endswith(SOURCE_SUFFIXES)}
+    if has_earlier_run:
+        replaced |= _edited(plan, {name: sources[name] for name in saved - replaced}, files, outputs)
     kept = saved - replaced
     _remove(os.path.join(outputs, SENT))
     _copy(
@@ -78,7 +99,7 @@ def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
         _add_repository(plan["head"], os.path.join(outputs, PROJECT, ".git"))
     if is_new_job:
         _tell("today's code replaces the earlier run's", replaced)
-        _tell("warning: these stay as the earlier run has left them; rename the project's to use them", kept)
+        _tell("these stay as the earlier run has left them", kept)
         _tell("the earlier run has moved or removed these, and they stay so", removed)
 
 
@@ -97,6 +118,26 @@ def _take_over(outputs: str) -> bool:
     return True
 
 
+def _edited(plan: Plan, saved: Sources, files: str, outputs: str) -> set[str]:
+    """The files that the user has changed since the earlier run, which has changed them too."""
+    times = _times_on_client(files)
+    newer = (name for name in saved if times[name] > (plan["earlier_run_ns"] or 0))
+    edited = {name for name in newer if not filecmp.cmp(saved[name].path, os.path.join(outputs, name), shallow=False)}
+    if names := sorted(name.partition("/")[2] for name in edited.difference(plan["included"])):
+        yours = " ".join(f"--include {shlex.quote(os.path.relpath(name, plan['directory']))}" for name in names)
+        earlier = " ".join(f"--exclude {shlex.quote(f'/{name}')}" for name in names)
+        raise Unsuitable(
+            f"both you and the run of --from have changed {some(names)}.\n"
+            f"ciro: To use yours, add: {yours}\nciro: To use those of that run, add: {earlier}"
+        )
+    return edited
+
+
+def _times_on_client(files: str) -> dict[str, int]:
+    with open(os.path.join(files, TIMES), "rb") as file:
+        return dict(json.load(file))
+
+
 def _remove_empty_directories(outputs: str) -> None:
     home = os.path.join(outputs, HOME)
     for directory, _, _ in os.walk(outputs, topdown=False):
@@ -107,25 +148,40 @@ def _remove_empty_directories(outputs: str) -> None:
 
 def _times(files: str, earlier_run_ns: int | None) -> dict[str, int]:
     """They keep their order, which make relies on. No two are equal, so a file that replaces another one is noticed."""
-    with open(os.path.join(files, TIMES), "rb") as file:
-        listed: dict[str, int] = json.load(file)
     times, last, now = {}, 0, time.time_ns()
-    for name, modified in listed.items():
+    for name, modified in _times_on_client(files).items():
         is_edited = earlier_run_ns is not None and modified > earlier_run_ns
         last = times[name] = max(modified, last + 1, now if is_edited else 0)
     return times
 
 
 def _copy(sources: Sources, outputs: str, times: dict[str, int], mode: int = 0o644) -> None:
+    scripts = {name: text for name, it in sources.items() if (text := _with_line_feeds(it))}
+    sizes = {name: len(scripts[name]) if name in scripts else it.stat().st_size for name, it in sources.items()}
     with open(os.path.join(outputs, SENT), "ab") as listed:
-        listed.writelines(_record(name, it.stat().st_size, times.get(name, 0)) for name, it in sources.items())
+        listed.writelines(_record(name, size, times.get(name, 0)) for name, size in sizes.items())
     # No save takes a file of that name.
     draft = os.path.join(outputs, ".env.ciro-draft")
     for name, source in sources.items():
-        shutil.copyfile(source.path, draft)
+        if name in scripts:
+            with open(draft, "wb") as file:
+                file.write(scripts[name])
+        else:
+            shutil.copyfile(source.path, draft)
         os.chmod(draft, mode | 0o111 if source.stat().st_mode & 0o100 else mode)
         os.utime(draft, ns=(time.time_ns(), times.get(name, 0)))
         os.replace(draft, os.path.join(outputs, name))
+
+
+def _with_line_feeds(source: os.DirEntry[str]) -> bytes:
+    """Empty unless it is a script with the line ends of Windows. A shell would take each CR for part of a word."""
+    is_script = source.name.endswith(SHELL_SUFFIXES)
+    if source.stat().st_size > _SCRIPT_BYTES_MAX or not (is_script or source.stat().st_mode & 0o100):
+        return b""
+    with open(source.path, "rb") as file:
+        first = file.readline()
+        text = first + file.read() if first.endswith(b"\r\n") and (is_script or first.startswith(b"#!")) else b""
+    return b"" if b"\0" in text else text.replace(b"\r\n", b"\n")
 
 
 def _record(name: str, size: int, modified_ns: int) -> bytes:

@@ -12,6 +12,8 @@ CODE = ".ciro-code"
 DATA = ".ciro-data-layer-"
 # JSON: the names of the code's files, each with its time of modification in nanoseconds, the oldest first.
 TIMES = ".ciro-times"
+# The file on the client's standard input.
+INPUT = ".ciro-input"
 
 # Below `outputs`.
 PROJECT = "project"
@@ -47,6 +49,7 @@ KEEPS_PORTS = "CIRO_KEEPS_PORTS=1"
 FAILED = 125
 INTERRUPTED = 130
 
+SHELL_SUFFIXES = (".sh", ".bash", ".zsh", ".sbatch", ".slurm", ".mk", "Makefile", "makefile")
 SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".sh", ".yaml", ".yml", ".toml", ".c", ".cc", ".cpp", ".cu", ".h")
 _PRIVATE = frozenset({".git", ".env", ".envrc", ".netrc", ".ssh", ".aws", "id_rsa", "id_ecdsa", "id_ed25519"})
 
@@ -74,6 +77,10 @@ class Plan(TypedDict):
     command: list[str]
     # Code that was modified after this time, in nanoseconds, is newer than the files of the earlier run.
     earlier_run_ns: int | None
+    # The names that the user has given to --include. If they are newer, they replace the files of the earlier run.
+    included: list[str]
+    # The standard input: "empty", "sent" as a shared file, or "unsent", so that a read must fail.
+    input: str
     # A run without a command ends when nobody was connected for this long.
     idle_secs: int | None
     # Where it starts, below the project.

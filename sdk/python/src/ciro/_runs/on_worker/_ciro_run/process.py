@@ -5,7 +5,7 @@ Invariants
 * SIGTERM reaches the command and the guests as SIGINT. The runner outlives it until they have ended, or are late.
 * The runner kills no command that is writing a file. The worker does that, and keeps the earlier version.
 * The command's mark is removed only if no file can be half written because of a signal.
-* Standard input is empty, so a program that asks a question fails at once instead of waiting at the client's cost.
+* Standard input is never a terminal, so a program that asks a question does not wait at the client's cost.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Ended(NamedTuple):
     notes: list[str]
 
 
-def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str) -> Ended:
+def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str, stdin: int) -> Ended:
     reader, writer = _terminal(*plan["terminal"]) if plan["terminal"] else os.pipe()
     error_reader, error_writer = (reader, writer) if plan["merges_streams"] else os.pipe()
     _obey_file_modes()
@@ -58,7 +58,7 @@ def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str) -> 
             plan["command"],
             cwd=directory,
             env=variables,
-            stdin=subprocess.DEVNULL,
+            stdin=stdin,
             stdout=writer,
             stderr=error_writer,
             start_new_session=True,

@@ -13,6 +13,7 @@ import sys
 
 from . import environment, layout, leftovers, process, sessions
 from .plan import END, FAILED, RUNNER_PID, TEMPORARY, End, Plan
+from .standard_input import UNSENT_NOTE, StandardInput
 
 _SHARED_MEMORY = "/dev/shm"
 
@@ -44,7 +45,10 @@ def _run(plan: Plan, files: str, outputs: str) -> int:
     if host:
         ended = process.Ended(host.wait(scratch, plan["idle_secs"]), sessions.end_guests())
     else:
-        ended = process.run(plan, directory, variables, outputs)
+        stdin = StandardInput(plan, files)
+        ended = process.run(plan, directory, variables, outputs, stdin.descriptor)
+        if stdin.was_missed():
+            ended = process.Ended(ended.exit_code or FAILED, [UNSENT_NOTE, *ended.notes])
 
     notes = leftovers.notes_on(files, outputs, own_names, plan["links"], has_own_view)
     if not returns_temporary:

@@ -1,0 +1,72 @@
+"""Reads files of settings, and keeps the user's answers in the user's own file for a project.
+
+Invariants
+
+* That file lies outside the project, so no project can bring one.
+* An answer is a name or a path, and never a variable's value.
+* Adding one keeps the rest of the text as the user has written it.
+"""
+
+import codecs
+import json
+import os
+import re
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from .._errors import CiroError
+from .._login import login_path
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib  # type: ignore[import-not-found, unused-ignore]
+
+NAME = "ciro.toml"
+
+
+def path_of(root: Path) -> Path:
+    return login_path().with_name("projects").joinpath(re.sub(r"\W", "", root.drive), *root.parts[1:], NAME)
+
+
+def text_of(path: Path) -> str:
+    """Empty if there is no such file."""
+    content = path.read_bytes() if os.path.lexists(path) else b""
+    try:
+        # PowerShell writes UTF-16.
+        return content.decode(
+            "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+        )
+    except UnicodeDecodeError:
+        raise CiroError("settings", f"{path} is not UTF-8", "Save it as UTF-8.") from None
+
+
+def parse(text: str, path: Path) -> dict[str, Any]:
+    try:
+        return dict(tomllib.loads(text))
+    except tomllib.TOMLDecodeError as error:
+        hint = 'A line looks like gpus = 1, timeout = "2h" or data = ["images"].'
+        raise CiroError("settings", f"{path} is not valid TOML: {error}", hint) from None
+
+
+def add(root: Path, items: Iterable[tuple[str, str]]) -> None:
+    """Adds each value to the list of its key."""
+    path = path_of(root)
+    text = text_of(path)
+    for key, value in items:
+        text = _with_item(text, key, json.dumps(value, ensure_ascii=False))
+    parse(text, path)
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    draft = path.with_suffix(f".{os.getpid()}")
+    draft.write_bytes(text.encode())
+    draft.replace(path.resolve())
+
+
+def _with_item(text: str, key: str, item: str) -> str:
+    found = re.search(rf"""(?m)^[ \t]*["']?{key}["']?[ \t]*=[ \t]*(\[|"(?:[^"\\]|\\.)*"|'[^']*')""", text)
+    if not found:
+        return text + "\n" * (text[-1:] not in ("", "\n")) + f"{key} = [{item}]\n"
+    start = f"[{item}, " if found[1] == "[" else f"[{item}, {found[1]}]"
+    return text[: found.start(1)] + start + text[found.end(1) :]
