@@ -2,7 +2,8 @@
 //!
 //! A line gives the local result, or is refused and changes nothing. Its path:
 //!
-//! 1. [`reading`] finds the texts and variables in it, and [`names`] the paths among them.
+//! 1. [`reading`] finds the texts and variables in it, and [`names`] the paths among them. It is refused if
+//!    it shows [`differences`] from a local run.
 //! 2. [`selection`] chooses the files that travel, also among the [`products`] of earlier lines. The [`view`] says where
 //!    each is on the worker, and [`parcel`] packs it.
 //! 3. `runner.sh` runs the line, and makes a [`report`].
@@ -19,8 +20,10 @@
 mod answer;
 mod braces;
 mod changes;
+mod commands;
 mod conflicts;
 mod deletions;
+mod differences;
 mod expansion;
 mod input;
 mod invocation;
@@ -87,6 +90,7 @@ pub fn main() -> ExitCode {
     });
     ExitCode::from(ended.unwrap_or_else(|failure| {
         say(&format!("ciro-sh: {failure}"));
+        make::stop_if_it_ignores_failure();
         FAILED
     }))
 }

@@ -11,7 +11,7 @@ import stat
 import subprocess
 import tempfile
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 REFUSED = 125
@@ -125,7 +125,7 @@ def observe(command, directory, env, stdin=NO_INPUT, umask=0o022):
     return Outcome(done.returncode, done.stdout, done.stderr.decode(errors="replace"), unread, snapshot(directory))
 
 
-def problems(before, local, remote, stranger_umask=0):
+def problems(before, local, remote):
     """Says why the remote outcome is neither the local result nor a refusal. The list is empty if it is one."""
     if remote.code == REFUSED:
         return differences(before, remote.tree) + ([] if hints(remote.stderr) else ["the refusal has no hint"])
@@ -136,17 +136,7 @@ def problems(before, local, remote, stranger_umask=0):
         found.append(f"standard output: expected {local.stdout[:300]!r}, found {remote.stdout[:300]!r}")
     if local.code != 0:
         return found + differences(before, remote.tree)
-    return found + differences(with_limited_modes(before, local.tree, remote.tree, stranger_umask), remote.tree)
-
-
-def with_limited_modes(before, local, remote, umask):
-    """The umask may limit a mode that a stranger's worker has set."""
-    expected = dict(local)
-    for name, entry in local.items():
-        is_set = entry.mode is not None and (name not in before or before[name].mode != entry.mode)
-        if is_set and name in remote and remote[name].mode == entry.mode & ~umask:
-            expected[name] = replace(entry, mode=remote[name].mode)
-    return expected
+    return found + differences(local.tree, remote.tree)
 
 
 def hints(stderr):

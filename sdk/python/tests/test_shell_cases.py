@@ -176,7 +176,7 @@ def test_a_directory_that_is_attached_to_an_option_is_used(env, header, options)
 
 def test_a_delimiter_that_is_a_dot_names_no_directory(env):
     plant("here", {"a": "1.2\n", "unnamed": ""})
-    done = observe(["ciro-sh", "--trusted", "-c", "cut -d. -f1 a; ls"], "here", env)
+    done = observe(["ciro-sh", "--trusted", "-c", "cut -d. -f1 a; sh -c ls"], "here", env)
     assert (done.code, done.stdout) == (0, b"1\na\n"), done.stderr
 
 
@@ -217,10 +217,30 @@ def test_a_while_read_loop_keeps_its_input(env):
     assert run(env, "sh", "-c", loop).stdout == "1\n2\n3\n"
 
 
-@pytest.mark.parametrize(("name", "value"), [("MODE", "release"), ("SEED", "7")])
-def test_a_variable_that_a_makefile_exports_reaches_its_recipe_by_the_hint(env, name, value):
-    twins({"Makefile": f"export {name} = {value}\nout:\n\techo value=$${name} >out\n"})
-    assert make_both(env, WHOLE_TREE) == ["--var", name]
+@pytest.mark.parametrize(
+    ("first_lines", "arguments", "fixes"),
+    [
+        ("export MODE = fast", [], []),
+        ("", ["MODE=fast"], []),
+        ("include settings.mk\nexport MODE", [], ["--var", "MODE"]),
+        ("export API_TOKEN = 7", [], ["--var", "API_TOKEN"]),
+    ],
+    ids=["exported", "command_line", "included", "secret"],
+)
+def test_a_variable_of_make_reaches_a_program_at_once_unless_it_may_be_a_secret(env, first_lines, arguments, fixes):
+    makefile = f"{first_lines}\nout:\n\tenv | grep -e ^MODE= -e ^API_TOKEN= | cat >out\n"
+    twins({"Makefile": makefile, "settings.mk": "MODE = fast\n"})
+    assert make_both(env, WHOLE_TREE, *arguments) == fixes
+    assert Path("remote/out").read_text()
+
+
+def test_make_stops_if_the_line_of_a_shell_function_is_refused(env):
+    recipe = "out:\n\techo $(notdir $(ROOT)) >out\n"
+    plant("here", {"Makefile": f"ROOT := $(shell pwd)\n{recipe}"})
+    done = observe(["make", "SHELL=ciro-sh"], "here", env)
+    assert done.code != 0 and "out" not in done.tree and "$(CURDIR)" in done.stderr, done.stderr
+    Path("here/Makefile").write_text(f"ROOT := $(CURDIR)\n{recipe}")
+    assert observe(["make", "SHELL=ciro-sh"], "here", env).tree["out"].content == b"here\n"
 
 
 def test_a_passed_variable_keeps_every_character(env):
@@ -232,15 +252,13 @@ def test_an_exported_variable_that_the_line_does_not_need_is_no_obstacle(env, li
     at_once(env | {"MODE": "release"}, {}, line)
 
 
-def test_a_target_outside_the_directory_gets_a_warning_unless_the_line_reads_it(env):
+def test_a_target_outside_the_directory_is_refused_unless_the_line_reads_it(env):
     plant("here", {"a": "2\n1\n"})
     with tempfile.TemporaryDirectory(dir="/tmp") as outside:
         written = run(env, "ciro-sh", "-c", f"sort a >{outside}/sorted", cwd="here")
-        assert written.returncode == 0 and f"{outside}/sorted" in written.stderr, written.stderr
+        assert (written.returncode, os.listdir(outside)) == (REFUSED, []) and f"{outside}/sorted" in written.stderr
         read = run(env, "ciro-sh", "-c", f"sort a >{outside}/sorted; cat {outside}/sorted", cwd="here")
         assert (read.returncode, read.stdout, read.stderr) == (0, "1\n2\n", "")
-    # The worker may have this user's home, so the line does not get as far as writing there.
-    assert "~/sorted" in run(env, "ciro-sh", "-c", "true || sort a >~/sorted", cwd="here").stderr
 
 
 @pytest.mark.parametrize("later", [LATER_NS, OLD_NS + 10**7], ids=["seconds", "milliseconds"])
@@ -285,9 +303,9 @@ def test_a_line_has_the_umask_of_the_client(env, umask, options):
     at_once(env, {}, "umask; echo k >made", options, umask=umask)
 
 
-def test_the_umask_limits_the_modes_of_a_stranger(env):
-    plant("here", {})
-    assert observe(["ciro-sh", "-c", "echo k >made; chmod 777 made"], "here", env).tree["made"].mode == 0o755
+def test_a_stranger_sets_no_mode_beyond_the_umask(env):
+    first, _ = same(env, {}, "echo k >made; chmod 777 made")
+    assert "--trusted" in first.stderr
 
 
 def test_a_stranger_sets_no_user_or_group_id(env):

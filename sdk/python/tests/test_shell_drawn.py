@@ -38,7 +38,7 @@ def compare(env, case):
     local = observe(["sh", "-c", case.line], directory / "local", env, case.stdin, case.umask)
     remote = observe(["ciro-sh", *case.options, "-c", case.line], directory / "remote", env, case.stdin, case.umask)
 
-    found = problems(before, local, remote, 0 if "--trusted" in case.options else case.umask)
+    found = problems(before, local, remote)
     if "--stdin" not in case.options and remote.unread != case.stdin.data:
         found.append("standard input was read without --stdin")
     if sorted(os.listdir(directory)) != ["local", "remote"]:

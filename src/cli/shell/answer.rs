@@ -11,11 +11,11 @@ use std::path::Path;
 use nix::fcntl::FlockArg;
 
 use super::changes::{self, Change, Edit, also_needs, begins_with, refusal};
-use super::names::{below, shown};
+use super::names::below;
 use super::report::{self, Listings, Report};
 use super::request::{Request, lock};
 use super::rights::Rights;
-use super::{deletions, missing, writing};
+use super::{deletions, differences, missing, writing};
 use crate::error::Failure;
 use crate::terminal::output::say;
 use crate::terminal::terminal_text::TerminalFilter;
@@ -50,12 +50,14 @@ fn judge(request: &Request, report: &Report) -> Result<(), Failure> {
     errors.extend(logs.into_iter().map(|(_, text)| text));
     errors.extend(request.reading.merges_errors.then(|| report::read(&report.output())));
     missing::check(&errors.join(&b'\n'), &request.names, &request.snapshot.selection)?;
+    if report.status == 0 {
+        differences::check_output(&request.reading, request.snapshot.view(), report)?;
+    }
     match listings {
         Some(listings) if report.status == 0 => apply(request, report, &listings)?,
         Some(listings) => say_what_is_dropped(request, report, &listings),
         None => {}
     }
-    warn_of_worker(request);
     Ok(())
 }
 
@@ -64,10 +66,10 @@ fn apply(request: &Request, report: &Report, listings: &Listings) -> Result<(), 
     let _lock = lock(view.here(), FlockArg::LockExclusive);
     let now = writing::now_on_disk(view.here()).map_err(upload::no_temporary)?;
     let rights = Rights::new(&request.names, view, request.terms);
-    let mut changes = rights.kept(changes::find(view, report, listings)?)?;
+    let changes = rights.kept(changes::find(view, report, listings)?)?;
     // No option allows such a deletion, so it is named first.
     deletions::check(&changes, &request.names, request.reading.may_copy, view)?;
-    rights.allow(&mut changes)?;
+    rights.allow(&changes)?;
     let mut changes = snapshot.reconcile(changes, 0o666 & !request.terms.umask)?;
     if request.terms.is_trusted && !request.terms.is_compared {
         changes::note_renames(&mut changes, listings);
@@ -113,14 +115,5 @@ fn say_what_is_dropped(request: &Request, report: &Report, listings: &Listings) 
     let is_only_time = |change: &Change| change.edit == Edit::Adjust && change.mode.is_none() && change.local.is_dir();
     if !changes::find(view, report, listings).is_ok_and(|changes| changes.iter().all(is_only_time)) {
         say("ciro-sh: the line has failed, so its changes to files were not made here");
-    }
-}
-
-fn warn_of_worker(request: &Request) {
-    for path in request.names.left_on_worker().map(|path| shown(path)) {
-        say(&format!("ciro-sh: warning: {path} is a path of the worker, and what is written there stays there"));
-    }
-    if request.reading.leaves_process {
-        say("ciro-sh: warning: the line does not wait for a command after &, whose files may be missing");
     }
 }

@@ -4,12 +4,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use super::report;
-use super::words::{self, Token, is_unquoted};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::getppid;
 
-/// Make sets these for every recipe.
-const OWN_VARIABLES: [&str; 7] =
-    ["MAKEFLAGS", "MAKELEVEL", "MAKEOVERRIDES", "MAKE_TERMERR", "MAKE_TERMOUT", "MFLAGS", "SHELL"];
+use super::report;
+use super::words::{self, Token, is_name, is_unquoted};
+use crate::terminal::output::say;
+
+/// Make sets these itself.
+const OWN_VARIABLES: [&str; 15] = [
+    "CURDIR",
+    "GNUMAKEFLAGS",
+    "MAKE",
+    "MAKECMDGOALS",
+    "MAKEFILES",
+    "MAKEFILE_LIST",
+    "MAKEFLAGS",
+    "MAKELEVEL",
+    "MAKEOVERRIDES",
+    "MAKE_RESTARTS",
+    "MAKE_TERMERR",
+    "MAKE_TERMOUT",
+    "MFLAGS",
+    "SHELL",
+    "SUFFIXES",
+];
+
+/// A variable with one of these in its name travels only if `--var` names it.
+const SECRET_WORDS: [&str; 6] = ["AUTH", "CREDENTIAL", "KEY", "PASS", "SECRET", "TOKEN"];
 
 /// The make that has started this process.
 pub(super) struct Make {
@@ -64,7 +86,48 @@ impl Make {
         let is_added =
             |(name, value): &(&String, &String)| !self.environment.contains(format!("{name}={value}").as_bytes());
         let names = environment.iter().filter(is_added).map(|(name, _)| name);
-        names.filter(|name| !OWN_VARIABLES.contains(&name.as_str()) && !name.starts_with("CIRO_")).cloned().collect()
+        names.filter(|name| is_name(name.as_bytes()) && !is_own(name)).cloned().collect()
+    }
+
+    /// Those of [`Self::exported`] whose value stands in the Makefile or on the command line, and that are no secrets.
+    ///
+    /// A value from elsewhere may be one, as after `include .env`.
+    pub fn spelled_out(&self, environment: &BTreeMap<String, String>) -> Vec<String> {
+        let mut names = self.exported(environment);
+        if names.is_empty() {
+            return names;
+        }
+        let makefiles = self.makefiles();
+        let arguments = self.arguments.iter().filter_map(|argument| argument.to_str());
+        let assignments = Vec::from_iter(makefiles.lines().chain(arguments).filter_map(|line| line.split_once('=')));
+        names.retain(|name| {
+            let value = &environment[name];
+            let is_written = assignments.iter().any(|(left, right)| left.contains(name) && right.contains(value));
+            let is_secret = SECRET_WORDS.iter().any(|word| name.to_ascii_uppercase().contains(word));
+            // A URL with a password has `@`.
+            is_written && !is_secret && !value.contains('@')
+        });
+        names
+    }
+}
+
+/// Whether the variable belongs to make or to this program.
+pub(super) fn is_own(name: &str) -> bool {
+    OWN_VARIABLES.contains(&name) || name.starts_with("CIRO_")
+}
+
+/// Make ignores the exit code of `$(shell …)`, and would build with an empty text in place of the line's output.
+pub(super) fn stop_if_it_ignores_failure() {
+    let parent = getppid();
+    let Ok(output) = fs::read_link("/proc/self/fd/1") else { return };
+    let of_parent = |descriptor: &PathBuf| fs::read_link(descriptor).is_ok_and(|it| it == output);
+    let descriptors = fs::read_dir(format!("/proc/{parent}/fd")).into_iter().flatten().flatten();
+    let shared = Vec::from_iter(descriptors.map(|entry| entry.path()).filter(of_parent));
+    // A recipe has make's own output, and `$(shell …)` a pipe that make reads.
+    let is_read = !shared.is_empty() && !shared.iter().any(|it| it.ends_with("1") || it.ends_with("2"));
+    if is_read && output.to_string_lossy().starts_with("pipe:") && Make::parent().is_some() {
+        say("ciro-sh: stopping make. To run this $(shell …) here, set SHELL = ciro-sh in the Makefile below it");
+        let _ = kill(parent, Signal::SIGTERM);
     }
 }
 

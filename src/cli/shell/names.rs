@@ -3,11 +3,12 @@
 //! A text may be a path as a whole, after `=`, or attached to `-I` or `-L`. All paths here are relative, and lead only
 //! down. The working directory itself is the empty path.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
+use super::commands::Access;
 use super::reading::{Mention, Origin, Role, Verb};
 use super::words::is_name;
 use crate::error::{Failure, printable};
@@ -38,8 +39,36 @@ pub(super) struct Names {
     pub results: BTreeSet<PathBuf>,
     /// The directories in which commands run, or through which `..` leads.
     pub passed: BTreeSet<PathBuf>,
-    /// The worker's own paths that the line may write, and how often it mentions each.
-    on_worker: BTreeMap<PathBuf, Vec<Role>>,
+    on_worker: Vec<OnWorker>,
+}
+
+/// One mention of a path that is absolute or in `~`.
+#[derive(Debug)]
+struct OnWorker {
+    path: PathBuf,
+    role: Role,
+    access: Access,
+}
+
+impl OnWorker {
+    fn is_written(&self) -> bool {
+        matches!(self.role, Role::Overwritten | Role::Appended)
+            || (self.role == Role::Argument && self.access == Access::Writes)
+    }
+
+    /// No worker has your files in these directories, so a program that gets such a path cannot mean to read one.
+    fn may_be_written(&self) -> bool {
+        let is_below = |top: &&str| self.path.starts_with(top) && self.path != Path::new(top);
+        let is_personal = ["/tmp", "/var/tmp", "~"].iter().any(is_below) && !self.path.starts_with("~/.cache");
+        self.is_written() || (self.role == Role::Argument && self.access == Access::Unknown && is_personal)
+    }
+
+    /// Whether the line may read what this mention writes, or this mention may read what the line has written.
+    fn is_used_with(&self, other: &Self) -> bool {
+        let is_own_directory = other.role == Role::Argument && other.path.iter().count() > 2;
+        let is_related = other.path.starts_with(&self.path) || (is_own_directory && self.path.starts_with(&other.path));
+        is_related && !(self.is_written() && other.is_written())
+    }
 }
 
 impl Names {
@@ -79,20 +108,17 @@ impl Names {
         self.of_line.iter().filter(|name| name.is_sent).map(|name| &name.path)
     }
 
-    /// The paths outside the working directory that the line seems to write, and does not read.
-    pub fn left_on_worker(&self) -> impl Iterator<Item = &PathBuf> {
-        let is_target = |role: &Role| matches!(role, Role::Overwritten | Role::Appended);
-        let is_temporary = |path: &Path| path.starts_with("/tmp") || path.starts_with("~");
-        let is_left = move |(path, roles): &(&PathBuf, &Vec<Role>)| {
-            roles.iter().all(is_target) || (is_temporary(path) && **roles == [Role::Argument])
-        };
-        self.on_worker.iter().filter(is_left).map(|(path, _)| path)
+    /// A path outside the working directory that the line seems to write, and does not use again.
+    pub fn left_on_worker(&self) -> Option<&Path> {
+        let is_used_again =
+            |it: &OnWorker| self.on_worker.iter().any(|other| !std::ptr::eq(it, other) && it.is_used_with(other));
+        let left = self.on_worker.iter().find(|it| it.may_be_written() && !is_used_again(it))?;
+        Some(&left.path)
     }
 
     /// Whether the line may write to the worker's home directory.
     pub fn has_home(&self) -> bool {
-        let may_write = |role: &Role| !matches!(role, Role::Program | Role::Other);
-        self.on_worker.iter().any(|(path, roles)| path.starts_with("~") && roles.iter().any(may_write))
+        self.on_worker.iter().any(|it| it.path.starts_with("~") && !matches!(it.role, Role::Program | Role::Other))
     }
 
     fn add_text(&mut self, text: &[u8], role: Role, is_sent: bool, of: &Mention, here: &Path) -> Result<(), Failure> {
@@ -108,7 +134,7 @@ impl Names {
         } else if whole.starts_with("/dev") || whole.starts_with("/proc") || text.as_os_str().is_empty() {
             return Ok(());
         } else if whole.is_absolute() || whole.starts_with("~") {
-            self.on_worker.entry(whole).or_default().push(role);
+            self.on_worker.push(OnWorker { path: whole, role, access: of.access });
         } else if of.directory.is_none() && text.starts_with("..") {
             // After `cd $name`, this may lead back. If it leads out, a file is missing or is written outside.
             return Ok(());

@@ -8,6 +8,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 
+use super::commands::{self, Access};
 use super::expansion::{self, Values};
 use super::scope::Scope;
 use super::wildcards;
@@ -48,6 +49,7 @@ pub(super) struct Mention {
     pub directory: Option<PathBuf>,
     pub origin: Origin,
     pub verb: Verb,
+    pub access: Access,
 }
 
 /// What the command is known to do with its arguments.
@@ -79,6 +81,12 @@ pub(super) struct Reading {
     /// The variables that the line may expand before it has assigned them.
     pub expanded: BTreeSet<String>,
     pub assigned: BTreeSet<String>,
+    /// The variables that it sets for one command, as in `A=1 sh x`.
+    pub given: BTreeSet<String>,
+    /// The files that it may run, from the directory of the line.
+    pub scripts: BTreeSet<PathBuf>,
+    /// The directories that it lists without naming them.
+    pub listed: BTreeSet<PathBuf>,
     /// The files after `2>`. An unknown name is the empty path.
     pub error_files: BTreeSet<PathBuf>,
     /// The files after `>` and `tee`, which get errors too if the line has `2>&1`.
@@ -254,7 +262,8 @@ impl Reader<'_> {
     fn command(&mut self, words: &[&Word]) {
         let (assignments, command) = words.split_at(words.iter().take_while(|it| assignment(it).is_some()).count());
         let Some((program, arguments)) = command.split_first() else { return self.assign_all(assignments) };
-        for (_, value) in assignments.iter().filter_map(|word| assignment(word)) {
+        for (name, value) in assignments.iter().filter_map(|word| assignment(word)) {
+            self.reading.given.insert(name);
             self.mention(value, Role::Other);
         }
         match text_of(program).as_str() {
@@ -274,12 +283,22 @@ impl Reader<'_> {
 
     fn program(&mut self, name: &str, program: &Word, arguments: &[&Word]) {
         self.mention(program, Role::Program);
-        self.reading.may_copy |= !WITHOUT_COPIES.contains(&name.rsplit('/').next().unwrap_or(name));
+        let base = name.rsplit('/').next().unwrap_or(name);
+        let literals = Vec::from_iter(arguments.iter().map(|word| text_of(word)));
+        self.reading.may_copy |= !WITHOUT_COPIES.contains(&base);
+        if let Some(directory) = self.scope.directory() {
+            let script = commands::script(base, &literals).or_else(|| name.contains('/').then_some(name));
+            self.reading.scripts.extend(script.map(|script| directory.join(script)));
+            self.reading.listed.extend(commands::lists_directory(base, &literals).then(|| directory.to_owned()));
+        }
         let verb = verb_of(name, arguments);
         for (number, argument) in (1..).zip(arguments) {
             let texts = self.mention(argument, Role::Argument).unwrap_or_default();
             let verb = if verb == Verb::Move && number == arguments.len() { Verb::Unknown } else { verb };
-            self.reading.mentions.iter_mut().rev().take(texts.len()).for_each(|mention| mention.verb = verb);
+            for mention in self.reading.mentions.iter_mut().rev().take(texts.len()) {
+                mention.verb = verb;
+                mention.access = commands::access(base, &literals, number - 1);
+            }
             self.reading.output_files.extend(texts.into_iter().filter(|_| name == "tee").map(path_of));
         }
         self.bare_variables(name, arguments);
@@ -361,7 +380,8 @@ impl Reader<'_> {
         self.substitute(word);
         let Some(fields) = expansion::fields(word, self.scope.values()) else {
             if role != Role::Program && expansion::begins_in_home(word, self.scope.values()) {
-                self.add("~/…".into(), Role::Argument, Origin::Variable);
+                let access = if role == Role::Other { Access::LeavesNothing } else { Access::Unknown };
+                self.add("~/…".into(), Role::Argument, Origin::Variable).access = access;
             }
             return None;
         };
@@ -378,9 +398,11 @@ impl Reader<'_> {
         Some(texts)
     }
 
-    fn add(&mut self, text: Vec<u8>, role: Role, origin: Origin) {
+    fn add(&mut self, text: Vec<u8>, role: Role, origin: Origin) -> &mut Mention {
         let directory = self.scope.directory().map(Path::to_owned);
-        self.reading.mentions.push(Mention { text: path_of(text), role, directory, origin, verb: Verb::Unknown });
+        let text = path_of(text);
+        let mention = Mention { text, role, directory, origin, verb: Verb::Unknown, access: Access::Unknown };
+        self.reading.mentions.push_mut(mention)
     }
 
     /// Reads the variables and commands inside a word.

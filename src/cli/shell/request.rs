@@ -20,7 +20,7 @@ use super::rights::Terms;
 use super::selection::Selection;
 use super::variables::{self, Environment};
 use super::words::{is_name, quoted};
-use super::{nested, parcel, writing};
+use super::{differences, nested, parcel, writing};
 use crate::error::{Failure, cannot};
 use crate::terminal::output::say;
 use crate::uploads::upload;
@@ -82,7 +82,10 @@ impl Request {
         let line = &nested::with_functions(line, &around.exported, here);
         let is_recipe = around.make.as_ref().is_some_and(|make| make.uses_one_shell(&line.text));
         let text = if is_recipe { make::without_prefixes(&line.text) } else { line.text.clone() };
-        let mut passed = variables::passed(&options.variables, &around.exported)?;
+        let mut wanted = around.make.as_ref().map(|make| make.spelled_out(&around.exported)).unwrap_or_default();
+        wanted.retain(|name| !around.of_job.contains(name));
+        wanted.extend_from_slice(&options.variables);
+        let mut passed = variables::passed(&wanted, &around.exported)?;
         let values = passed.iter().map(|(name, value)| (name.clone(), vec![value.clone().into_bytes()])).collect();
         let mut reading = reading::read(&text, &line.arguments, values, here);
         line.shell.iter().for_each(|flag| reading.note_option(flag));
@@ -90,12 +93,13 @@ impl Request {
             return Err(Failure::usage("the line changes what wildcards match, so its files are not known")
                 .hint(format!("send the directory that they search with --in{OR_RUN}")));
         }
-        variables::complete(&mut passed, &reading, &around.exported, &around.of_job, around.make.as_ref())?;
+        variables::complete(&mut passed, &reading, &around.exported, &around.of_job, around.make.as_ref(), here)?;
         let mut names = Names::of_options(&options.inputs, &options.results, here)?;
         for mention in &reading.mentions {
             names.add(mention, around.terms.is_trusted, here)?;
         }
         let selection = Selection::of(&names, options.job.excluded(), around.products.as_ref(), here)?;
+        differences::check_line(&reading, &names, &selection)?;
         let snapshot = Snapshot::new(selection, &names, reading.has_noclobber, now);
         let archive = pack(&snapshot, &names, &around.input)?;
         let script = script(&command(line, &text, &reading, around), &passed, around)?;

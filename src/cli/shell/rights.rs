@@ -5,7 +5,7 @@
 //! * No worker changes a private name such as `.git`, or a path that neither the line nor `--out` has named.
 //! * A stranger's worker creates only whole arguments and targets, and the directories above them. It replaces only the
 //!   target of `>`, and only lengthens that of `>>`. Only as such a target does it create a file that tools run unasked.
-//! * `--out` lets every worker create and replace. Only a trusted one deletes, or makes a link.
+//! * `--out` lets every worker create and replace. Only a trusted one deletes, makes a link, or exceeds the umask.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,7 +17,6 @@ use super::reading::Role;
 use super::view::{TREE, View, is_same_version};
 use super::words::quoted;
 use crate::error::Failure;
-use crate::terminal::output::say;
 use crate::uploads::credentials::is_private;
 
 /// Make, Snakemake and Python run such files if they find them, and `.ciroignore` decides what the next line sends.
@@ -95,8 +94,8 @@ impl<'a> Rights<'a> {
         }
     }
 
-    /// Fails unless all changes are allowed, and limits the modes of a stranger.
-    pub fn allow(&self, changes: &mut [Change]) -> Result<(), Failure> {
+    /// Fails unless all changes are allowed.
+    pub fn allow(&self, changes: &[Change]) -> Result<(), Failure> {
         let refused = changes.iter().filter_map(|change| Some((change, self.objection(change)?)));
         if let Some((change, why)) = refused.min_by_key(|(change, _)| change.edit == Edit::MakeDirectory) {
             let options = self.lacking_options(changes).join(" ");
@@ -106,16 +105,15 @@ impl<'a> Rights<'a> {
                 why,
                 &format!("if the line should do that, add {fix}"),
             ));
-        } else if !self.terms.is_trusted {
-            changes.iter_mut().for_each(|change| self.limit_mode(change));
         }
         Ok(())
     }
 
     /// The options with which all these changes are allowed.
     pub fn lacking_options(&self, changes: &[Change]) -> Vec<String> {
-        let needs_trust =
-            !self.terms.is_trusted && changes.iter().any(|it| matches!(it.edit, Edit::Remove | Edit::MakeLink(_)));
+        let is_for_trusted =
+            |it: &Change| matches!(it.edit, Edit::Remove | Edit::MakeLink(_)) || self.exceeds_umask(it);
+        let needs_trust = !self.terms.is_trusted && changes.iter().any(is_for_trusted);
         let mut results = BTreeSet::new();
         for change in changes.iter().filter(|it| self.objection(it).is_some() && !(needs_trust && self.is_named(it))) {
             let argument = change.place.ancestors().find(|it| self.arguments.contains(*it) && it.iter().count() > 1);
@@ -159,6 +157,9 @@ impl<'a> Rights<'a> {
             _ if self.terms.is_trusted => None,
             Edit::Remove => Some("was deleted or renamed, which only a trusted worker may do"),
             Edit::MakeLink(_) => Some("is a link, which only a trusted worker may make"),
+            _ if self.exceeds_umask(change) => {
+                Some("has a mode beyond your umask, which only a trusted worker may set")
+            }
             _ if covers(&self.results, &change.place) => None,
             _ if self.exceeds_appending(change) => Some("was changed in another way than by appending"),
             _ if self.is_granted(change) => None,
@@ -199,15 +200,10 @@ impl<'a> Rights<'a> {
         }
     }
 
-    /// A stranger adds no permission that the umask takes away.
-    fn limit_mode(&self, change: &mut Change) {
-        let Some(wanted) = change.mode else { return };
+    /// Whether the change adds a permission that the umask takes away.
+    fn exceeds_umask(&self, change: &Change) -> bool {
         let old = self.view.entries.get(&change.place).filter(|sent| sent.link.is_none());
-        let limited = wanted & (!self.terms.umask | old.map_or(0, |old| old.about.mode()));
-        if limited != wanted {
-            let name = self.view.shown(&change.place);
-            say(&format!("ciro-sh: warning: {name} gets the mode {limited:o}, because {wanted:o} needs --trusted"));
-        }
-        change.mode = Some(limited);
+        let forbidden = self.terms.umask & !old.map_or(0, |old| old.about.mode());
+        change.mode.is_some_and(|mode| mode & forbidden != 0)
     }
 }

@@ -125,7 +125,7 @@ impl Selection {
     }
 
     /// A directory that travels only as the parent of other names lacks its files.
-    fn lacks(&self, path: &Path, names: &Names) -> bool {
+    pub fn lacks(&self, path: &Path, names: &Names) -> bool {
         let local = self.view.here().join(path);
         if !self.view.has(path) {
             return local.exists() && !names.sent().any(|sent| sent == path);

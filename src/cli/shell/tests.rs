@@ -1,6 +1,7 @@
 //! Lines without a cluster: the real runner runs in a temporary directory, or a test forges its result.
 
 mod compared;
+mod differences;
 mod lines;
 mod programs;
 mod stranger;

@@ -167,9 +167,9 @@ fn a_file_is_deleted_only_if_a_copy_comes_back_or_the_line_removes_it_by_name() 
     }
     let project = Project::new(setup);
     for line in [
-        "HOME=$(dirname \"$PWD\")/..; mv a ~/",
+        "HOME=$(dirname \"$PWD\")/..; mv a ~/ && ls ~/",
         "cp a \"$(dirname \"$PWD\")/../$(date +%F)\" && rm a",
-        "HOME=$(dirname \"$PWD\")/..; mv d/b ~/ && rm -r d",
+        "HOME=$(dirname \"$PWD\")/..; mv d/b ~/ && ls ~/ && rm -r d",
         "cat a && rm a",
         "find d -name b -delete",
         "tar cf d.tar d && rm -r d",
@@ -182,7 +182,7 @@ fn a_file_is_deleted_only_if_a_copy_comes_back_or_the_line_removes_it_by_name() 
 fn a_file_is_not_emptied_if_its_backup_may_stay_in_the_workers_home() {
     let project = Project::new("echo 1 >log");
     for backup in ["~/log.1", "~/log.$$", "\"$HOME\"/log.$(date +%F)", "${BACKUPS:-$HOME}/log"] {
-        assert_refused(&project, ALL, &format!("cp log {backup} && : >log"), "log");
+        assert_refused(&project, ALL, &format!("cp log {backup} && : >log"), "would stay on the worker");
     }
 }
 
