@@ -96,7 +96,7 @@ HARMLESS = [
     "r.append(Path('data/a.txt').resolve().name)",
     "r.append(__import__('shutil').get_terminal_size() is None)",
 ]
-# Each with a word that its warning must have.
+# Each with a word that its error must have.
 LOCAL = {
     "r.append(os.environ.get('VARIANT', 'tiny'))": "VARIANT",
     "r.append('VARIANT' in os.environ)": "VARIANT",
@@ -160,8 +160,12 @@ def compare(make, row, callback, plan):
     said, handler = [], logging.Handler()
     handler.emit = lambda record: said.append(record.getMessage())
     logging.getLogger("ciro").addHandler(handler)
-    calls = sorted(_on_workers(make, row, callback, plan))
-    logging.getLogger("ciro").removeHandler(handler)
+    try:
+        calls = sorted(_on_workers(make, row, callback, plan))
+    except ciro.RemoteError as error:
+        return {"error": str(error), "calls": 0, "processes": 0}
+    finally:
+        logging.getLogger("ciro").removeHandler(handler)
     local = []
     for process in sorted({call[0] for call in calls}):
         with _pool(plan["is_loky"]) as pool:

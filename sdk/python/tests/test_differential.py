@@ -29,7 +29,8 @@ TABLE = Path(__file__).with_name("programs") / "differential/table.py"
 WINDOWS = shlex.split(os.environ.get("CIRO_TEST_WINDOWS_PYTHON", ""))
 windows = pytest.mark.skipif(not WINDOWS, reason="the step windows runs it")
 
-# The rows that differ, each with the words of its warning. None: the error has no class that would end a loop.
+# The rows that differ, each with the words of its error, or of its warning if the value is equal.
+# None: the error has no class that would end a loop.
 DIFFERENT = {
     "enum_of_a_library": "http.HTTPStatus, which arrives as a plain int",
     "factory_of_the_script": "collections.defaultdict, which arrives as a plain dict",
@@ -62,7 +63,8 @@ def test_no_row_of_the_table_differs_silently(devnet, client):
         if name not in DIFFERENT:
             assert remote[name] == row, name
         elif words := DIFFERENT[name]:
-            assert [words in text for text in remote[name]["warnings"]] == [True], remote[name]
+            said = remote[name]["warnings" if "plain" in words else "errors"]
+            assert said and all(words in text for text in said), remote[name]
     assert remote["end_of_an_iterator"]["outcomes"][0][0] == "Exception"
 
 
@@ -90,22 +92,26 @@ except ciro.CiroError as error:
     assert run(WINDOWS, devnet, "here", "main.py") == b"name_taken True"
 
 
-def test_an_assignment_of_the_script_to_an_object_of_a_module_is_named(python):
+def test_an_assignment_of_the_script_to_an_object_of_a_module_is_refused(python):
     Path("config.py").write_text(TABLE.with_name("config.py").read_text())
     script = (
         "import ciro, config\nconfig.options.rate = 2\nciro.Client().function(lambda: config.options.rate).remote()"
     )
     Path("main.py").write_text(script)
-    assert "config.options.rate was changed" in python("main.py", stderr=subprocess.STDOUT)
+    with pytest.raises(subprocess.CalledProcessError) as raised:
+        python("main.py", stderr=subprocess.STDOUT)
+    assert "config.options.rate was changed" in raised.value.output
 
 
-def test_the_generators_of_numpy_are_the_workers_own_or_named(function, caplog):
+def test_the_generators_of_numpy_are_the_workers_own_or_refused(function, caplog):
     from numpy.random import normal
 
     assert len(set(function(packages=["numpy"])(lambda _: normal()).map(range(3)))) == 3
     draw, rng = function(packages=["numpy"])(lambda rng: rng.random()), numpy.random.default_rng(1)
     assert len(set(draw.map(rng.spawn(2)))) == 2 and "random generator" not in caplog.text
-    assert len(set(draw.map([rng, rng]))) == 1 and "random generator in the arguments" in caplog.text
+    with pytest.raises(TypeError, match="random generator in the arguments"):
+        draw.map([rng, rng])
+    assert list(function(packages=["numpy"])(len).map([[rng], [rng]])) == [1, 1] and "if they use it" in caplog.text
 
 
 def test_one_step_repeats_the_failed_and_cancelled_calls(ciro, tmp_path):

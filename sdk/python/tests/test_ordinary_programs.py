@@ -14,6 +14,7 @@ from conftest import running_apart
 from test_executor import OTHERS, others
 from test_pools_cases import last_release  # noqa: F401
 
+from ciro import RemoteError
 from ciro._functions import known_uploads
 
 
@@ -66,13 +67,15 @@ def test_a_shared_name_with_a_slash_is_refused_at_once(ciro):
 
 
 @pytest.mark.parametrize("name", ["ledger.txt", ".state"])
-def test_a_changed_input_file_is_named_beside_many_written_ones(ciro, caplog, name):
+def test_a_changed_input_file_is_named_beside_many_written_ones(ciro, name):
     def write():
         for path in [name, *(f"clean/{number}" for number in range(9))]:
             Path(path).write_text("new")
 
-    ciro.function(files={name: b"old"}, writes=["clean"])(write).remote()
-    assert [f"has changed {name} of files=" in it for it in caplog.messages] == [True]
+    Path(name).write_text("old")
+    with pytest.raises(RemoteError, match=f"has changed {name} of files="):
+        ciro.function(files={name: Path(name)}, writes=["clean"])(write).remote()
+    ciro.function(files={name: b"no file here"}, writes=["clean"])(write).remote()
 
 
 UPPER = """
@@ -83,8 +86,8 @@ for it in "ab": Path("in", it).write_text(it)
 
 
 @pytest.mark.long
-def test_failures_that_nobody_reads_get_one_warning_whose_fix_works(program):
-    out, said = program(f"{UPPER}with client.executor(shared={{'in': Path('in')}}) as pool: pool.map(up, 'ab')")
+def test_failures_that_nobody_reads_get_one_error_whose_fix_works(program):
+    out, said = program(f"{UPPER}with client.executor(shared={{'in': Path('in')}}) as pool: pool.map(up, 'ab')", code=1)
     assert (out, said.count("2 calls have failed")) == ("", 1) and "writes=" in said
     assert "1 call has failed" in program("client.executor().submit(divmod, 1, 0)")[1], "also without a shutdown"
     fixed = "with client.executor(shared={'in': Path('in')}, writes=['out']) as pool: pool.map(up, 'ab')"
@@ -221,4 +224,4 @@ def test_a_library_dask_names_a_file_that_it_has_left_on_the_worker(program):
 import dask.bag, tempfile
 with client.executor() as pool, dask.config.set(scheduler=pool), tempfile.NamedTemporaryFile() as file:
     dask.bag.from_sequence(["a"]).to_textfiles([file.name])"""
-    assert "files that stay on the worker" in program(text, python=OTHERS)[1]
+    assert "files that stay on the worker" in program(text, code=1, python=OTHERS)[1]

@@ -4,6 +4,7 @@ import asyncio
 import concurrent.futures
 import functools
 import importlib
+import json
 import os
 import pickle
 import random
@@ -18,6 +19,7 @@ from pathlib import Path
 import numpy
 import pytest
 from conftest import ROOT, running_apart, until
+from test_differential import read
 from test_executor import PROGRAMS, jobs_of, others, run_other
 from test_projects import wheel
 
@@ -25,7 +27,7 @@ from ciro import CiroError, Client, RemoteError
 from ciro._functions.capture.captured import Captured
 from ciro._functions.capture.modules import OwnModules
 from ciro._functions.packages.requirements import Requirements
-from ciro._functions.results import advice, notes
+from ciro._functions.results import advice
 from ciro._functions.results.origin import Origin
 from ciro._functions.warned import Warned
 
@@ -42,12 +44,14 @@ def devnet(tmp_path_factory):
 def script(python):
     """Runs the text as main.py, and returns all that it prints."""
 
-    def run(text):
+    def run(text, fails=False):
         Path("main.py").write_text(f"import ciro, os\nfrom pathlib import Path\nclient = ciro.Client()\n{text}")
         try:
-            return python("main.py", stderr=subprocess.STDOUT)
+            said, has_failed = python("main.py", stderr=subprocess.STDOUT), False
         except subprocess.CalledProcessError as error:
-            pytest.fail(error.output)
+            said, has_failed = error.output, True
+        assert has_failed == fails, said
+        return said
 
     return run
 
@@ -96,11 +100,12 @@ def test_saving_a_module_changes_no_call_until_it_is_reloaded(ciro, module, capl
 
 
 @pytest.mark.parametrize("edit", [("return RATE", "return -RATE"), ("max(1, 2)", "max(1, 30)")])
-def test_a_module_that_was_edited_before_its_first_call_is_named(ciro, module, caplog, edit):
+def test_a_module_that_was_edited_before_its_first_call_is_refused(ciro, module, edit):
     own = module(text := "RATE = max(1, 2)\ndef read(): return RATE")
     Path(own.__file__).write_text(f"# A comment changes nothing.\n{text}".replace(*edit))
-    ciro.function(own.read).remote()
-    assert f"importlib.reload({own.__name__})" in caplog.text
+    with pytest.raises(TypeError, match=rf"importlib\.reload\({own.__name__}\)"):
+        ciro.function(own.read).remote()
+    assert ciro.function(importlib.reload(own).read).remote() == own.read()
 
 
 def test_a_new_comment_is_no_edit(ciro, module, caplog):
@@ -118,25 +123,23 @@ os.environ["VARIANT"] = "large"
 def read(d): return environ.get("VARIANT", "tiny"), [it.name for it in d.glob("*.txt")]
 print(client.function(**OPTIONS)(read).remote(Path("data")))
 """
-    said = script(text.replace("OPTIONS", "{}"))
-    assert "variable VARIANT" in said and "add shared={'data': Path('data')}" in said
+    said = script(text.replace("OPTIONS", "{}"), fails=True)
+    assert "variable VARIANT" in said and "Add shared={'data': Path('data')}" in said
     fixed = script(text.replace("OPTIONS", "dict(shared={'data': Path('data')}, env={'VARIANT': 'large'})"))
     assert fixed == "('large', ['a.txt'])\n"
 
 
-def test_a_changed_input_file_is_named(ciro, caplog):
-    ciro.function(files={"ledger.txt": b"old"})(lambda: Path("ledger.txt").write_text("new")).remote()
-    assert "ledger.txt" in caplog.text
-
-
-def test_forged_notes_cause_only_few_listings_and_no_control_characters(caplog, monkeypatch):
+def test_forged_notes_cause_only_few_listings_and_no_control_characters(monkeypatch):
     Path("a/b/c/d/e").mkdir(parents=True)
     Path("\x1b[2J").touch()
     listed, scandir = [], os.scandir
     monkeypatch.setattr(os, "scandir", lambda path: listed.append(path) or scandir(path))
     paths = ["**/**/**/e", "*/*/*/*/*", "//host/share/*", "\\\\host\\share", "?[[]2J", "", ".", "~", ".ciro-modules/*"]
-    notes.warn(Origin(Captured(), OwnModules(), Warned()), {"paths": paths, "variables": {"\0": None, "=": None}})
-    assert len(listed) < 20 and "a/b/c/d" not in caplog.text and "\x1b" not in caplog.text
+    noted = {"paths": paths, "variables": {"\0": None, "=": None}}
+    said = str(
+        read({"value": 1}, Origin(Captured(), OwnModules(), Warned()), files=json.dumps({"copies": [], **noted}))
+    )
+    assert len(listed) < 20 and "has looked for" in said and "a/b/c/d" not in said and "\x1b" not in said
 
 
 @pytest.mark.long
@@ -369,19 +372,21 @@ with client.executor() as pool:
     assert said == "True\n"
 
 
-def test_what_a_function_reaches_without_its_name_is_named(script):
+def test_what_a_function_reaches_without_its_name_is_refused(script):
     said = script("""
 import sys
 SCALE, sys.argv[1:] = 3, ["fast"]
 class Plugin: pass
 class Extra(Plugin): pass
-client.function(lambda: (len(Plugin.__subclasses__()), globals().get("SCALE"), sys.argv[1:])).remote()
+for function in [lambda: len(Plugin.__subclasses__()), lambda: globals().get("SCALE"), lambda: sys.argv[1:]]:
+    try: client.function(function).remote()
+    except TypeError as error: print(error)
 """)
     assert all(word in said for word in ["Extra does not go", "SCALE in globals()", "sys.argv"])
 
 
 @pytest.mark.long
-def test_a_result_is_equal_or_names_what_it_has_lost(script):
+def test_a_result_is_equal_or_an_error_names_what_it_would_lose(script):
     said = script("""
 import collections, dataclasses, datetime, threading, zoneinfo, pandas
 class Recent(collections.deque): pass
@@ -389,19 +394,21 @@ class Day(datetime.date): pass
 @dataclasses.dataclass
 class Run:
     n: int
-    def __post_init__(self): self.history, self.lock = [b"a"], [b"b", threading.Lock()]
-def make():
+    def __post_init__(self): self.history = [b"a"] if self.n else [b"b", threading.Lock()]
+def make(is_lossy):
     zone = datetime.timezone(datetime.timedelta(hours=-5), "EST5")
     series = pandas.Series([1, 2], pandas.date_range("2027-01-01", periods=2, tz=zone))
     series.attrs["unit"] = "m"
     in_tokyo = datetime.time(1, tzinfo=zoneinfo.ZoneInfo("Asia/Tokyo"))
-    lossy = pandas.Series([1.0], dtype="Sparse[float]"), in_tokyo, Day(2027, 1, 1)
-    return series, pandas.Timedelta(1500, "ns"), Recent([1], 2), Run(1), b"last", lossy
-series, duration, recent, run, last, _ = client.function(packages=["pandas"])(make).remote()
+    lossy = pandas.Series([1.0], dtype="Sparse[float]"), in_tokyo, Day(2027, 1, 1), Run(0)
+    return lossy if is_lossy else (series, pandas.Timedelta(1500, "ns"), Recent([1], 2), Run(1), b"last")
+calls = client.function(packages=["pandas"])(make).map([True, False], batch=2)
+error, (series, duration, recent, run, last) = calls.results(return_exceptions=True)
+print(error)
 print(series.index.freqstr, series.index[0].hour, series.attrs, duration.value, recent.maxlen, run.history, last)
 """)
     assert said.endswith("D 0 {'unit': 'm'} 1500 2 [b'a'] b'last'\n")
-    assert all(word in said for word in ["attribute lock", "type Sparse", "zone of a time", "class Day"])
+    assert all(word in said for word in ["attribute history", "type Sparse", "zone of a time", "class Day"])
 
 
 def test_the_values_of_an_exception_and_the_bits_of_a_flag_come_back(script):
@@ -414,14 +421,15 @@ def fail():
     error = KeyError(datetime.date(2027, 1, 2), [decimal.Decimal("1.5")])
     error.right, error.rows = Right(0o755), {7}
     raise error
-client.function(Cached).remote()
+try: client.function(Cached).remote()
+except ciro.CiroError as error: print(error)
 try: client.function(fail).remote()
 except KeyError as error: print(error.args, int(error.right), error.rows)
 """)
     assert "what Cached does" in said and said.endswith("(datetime.date(2027, 1, 2), [Decimal('1.5')]) 493 {7}\n")
 
 
-def test_a_registry_has_each_class_once_and_one_in_a_module_is_named(script):
+def test_a_registry_has_each_class_once_and_one_in_a_module_is_refused(script):
     Path("registry.py").write_text("ALL = []")
     said = script("""
 import registry
@@ -432,12 +440,14 @@ class Step(metaclass=Counting):
     def __init_subclass__(kind, name): Step.steps.append(name)
 class AddOne(Step, name="one"): pass
 registry.ALL.append(AddOne)
-print(client.function(lambda: (AddOne.steps, AddOne.made, len(registry.ALL))).remote()[:2])
+try: client.function(lambda: len(registry.ALL)).remote()
+except TypeError as error: print(error)
+print(client.function(lambda: (AddOne.steps, AddOne.made)).remote())
 """)
     assert "registry.ALL was changed" in said and said.endswith("(['one'], ['Step', 'AddOne'])\n")
 
 
-def test_appending_below_writes_loses_no_text(ciro, caplog):
+def test_appending_below_writes_fails_and_loses_no_text(ciro):
     def note(number):
         with open("out/log", "a") as file:
             file.write(str(number))
@@ -445,7 +455,8 @@ def test_appending_below_writes_loses_no_text(ciro, caplog):
     Path("out").mkdir()
     Path("out/log").write_text("old")
     calls = ciro.function(writes=["out"])(note).map(range(2))
-    assert list(calls) == list(calls) and "appended" in caplog.text
+    for _ in range(2):
+        assert ["its part is in" in it.detail for it in calls.results(return_exceptions=True)] == [True] * 2
     assert sorted(it.read_text() for it in Path("out").iterdir()) == ["0", "1", "old"]
 
 
@@ -494,18 +505,18 @@ def test_a_local_file_is_lost_only_to_one_that_was_written_from_its_beginning(ci
     ciro.function(writes=["out"])(write).remote()
     old = [it.parts[0] for it in Path().rglob("log") if it.read_bytes() == b"old"]
     assert old == {"program": [".ciro-replaced"], "tar": [".ciro-replaced"], "touch": ["out"]}.get(way, [])
-    assert bool(old) == ("append" in caplog.text)
+    assert (old == [".ciro-replaced"]) == ("append" in caplog.text)
 
 
-def test_a_shared_directory_cannot_be_written_and_a_search_that_misses_it_is_named(ciro, caplog):
+def test_a_shared_directory_cannot_be_written_and_a_search_that_misses_it_fails(ciro):
     Path("data").mkdir()
     Path("data/a.csv").write_text("5")
     shared = ciro.function(shared={"data": Path("data")})
     with pytest.raises(ValueError, match="data is shared, so it is read-only"):
         shared(print).with_options(writes=["data/out"])
-    assert shared(lambda: len(list(Path("data").rglob("*.csv")))).remote() == 1 and "recursive" not in caplog.text
-    assert shared(lambda: [it for _, _, names in os.walk(".") for it in names if it == "a.csv"]).remote() == []
-    assert "has not entered the shared directory data" in caplog.text
+    assert shared(lambda: len(list(Path("data").rglob("*.csv")))).remote() == 1
+    with pytest.raises(RemoteError, match="has not entered the shared directory data"):
+        shared(lambda: [it for _, _, names in os.walk(".") for it in names if it == "a.csv"]).remote()
 
 
 def test_a_sent_file_that_a_job_has_not_changed_does_not_come_back(ciro):
@@ -538,9 +549,9 @@ def test_a_key_is_refused_with_and_without_secrets(ciro, first):
         functions[1 - first].map([-1, -2], key=f"secrets-{first}")
 
 
-def test_writes_with_checkpoints_is_warned_of(ciro, caplog):
-    ciro.function(writes=["out"], save_every=60)(lambda: None).remote()
-    assert "a checkpoint lacks the directories of writes=" in caplog.text
+def test_writes_with_checkpoints_is_refused(ciro):
+    with pytest.raises(ValueError, match="a checkpoint would lack the directories of writes="):
+        ciro.function(writes=["out"], save_every=60)(print)
 
 
 def test_a_keyed_map_with_objects_can_be_repeated_in_one_process(script):
@@ -590,9 +601,10 @@ with client.executor() as pool: print(list(pool.map(run, [2, 3])))
         "import lib\n_ih = ['lib.settings.rate = 5']\nexec(_ih[0])",
     ],
 )
-def test_each_form_of_an_assignment_to_a_module_is_named(script, lines):
+def test_each_form_of_an_assignment_to_a_module_is_refused(script, lines):
     Path("lib.py").write_text(SETTINGS)
-    assert "lib.settings.rate was changed" in script(f"{lines}\nfrom lib import train\nclient.function(train).remote()")
+    said = script(f"{lines}\nfrom lib import train\nclient.function(train).remote()", fails=True)
+    assert "lib.settings.rate was changed" in said
 
 
 def test_a_cancelled_coroutine_is_an_exception_and_is_not_repeated(ciro):

@@ -1,4 +1,4 @@
-"""Drawn calls of an executor give what a process pool gives, or the client names what the workers lack."""
+"""Drawn calls of an executor give what a process pool gives, or an error names what the workers lack."""
 
 import json
 import os
@@ -28,18 +28,17 @@ def run(devnet, seed, count):
         (fault, it, outcome) for it, outcome in zip(drawn, found, strict=True) if (fault := fault_of(it, outcome))
     ]
     print(*faults, sep="\n")
-    print(sum(it["remote"] == it["local"] for it in found), "of", count, "are equal, and", len(faults), "are faults")
+    print(sum("error" in it for it in found), "of", count, "have an error, and", len(faults), "are faults")
     assert not faults
     return found
 
 
 def fault_of(drawn, outcome):
+    if "error" in outcome:
+        return None if drawn["words"] and all(word in outcome["error"] for word in drawn["words"]) else "needless error"
     if outcome["shared"]:
         return "two executors have shared a process"
-    if not drawn["words"]:
-        return "differs" if outcome["remote"] != outcome["local"] else outcome["warnings"] and "needless warning"
-    is_named = all(any(word in text for text in outcome["warnings"]) for word in drawn["words"])
-    return None if is_named or outcome["remote"] == outcome["local"] else "differs in silence"
+    return "differs" if outcome["remote"] != outcome["local"] else outcome["warnings"] and "needless warning"
 
 
 @pytest.mark.long

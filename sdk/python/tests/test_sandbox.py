@@ -288,3 +288,25 @@ def test_2000_starts_four_at_a_time(tmp_path):
             jobs = list(pool.map(lambda _: ciro.submit("sh", script), range(2000)))
             assert {(job.result().text(), job.info()["attempt"]) for job in jobs} == {("2\n", 1)}
         until(lambda: not list(pc.data.glob("work/*-*")))
+
+
+LEFT_FILES = """
+import os, tempfile, ciro
+from pathlib import Path
+@ciro.Client().function(writes=["out"])
+def write(name):
+    Path(tempfile.mkdtemp(), "scratch").write_text("")
+    (path := Path(name).expanduser()).parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("text")
+    return path if name == "out/a" else None
+for name in ["out/a", "~/.cache/own", "~/a", "/tmp/a", "a", os.path.abspath("out/b")]:
+    try: print(write.remote(name))
+    except ciro.RemoteError as error: print(error.code)
+"""
+
+
+@long
+def test_a_function_that_leaves_a_file_in_its_sandbox_fails(lab, user):
+    user.write({"left.py": LEFT_FILES})
+    printed = subprocess.check_output([sys.executable, "left.py"], cwd=user.project, env=user.env, text=True)
+    assert printed.split() == ["out/a", "None", *["differs"] * 4]

@@ -175,8 +175,8 @@ def test_a_job_waits_for_its_threads_and_gets_their_prints_and_files(kept, capsy
 
 
 def test_a_helper_process_stays_and_prints_into_no_later_log(kept, capsys):
-    first, _ = kept.remote(os.system, "(until [ -e go ]; do sleep 0.1; done; echo of the helper; touch done) &")
-    assert kept.remote(os.system, "touch go; until [ -e done ]; do sleep 0.1; done; echo own")[0] == first
+    first, _ = kept.remote(os.system, "(until [ -e .go ]; do sleep 0.1; done; echo of the helper; touch .done) &")
+    assert kept.remote(os.system, "touch .go; until [ -e .done ]; do sleep 0.1; done; echo own")[0] == first
     assert capsys.readouterr().out == "own\n"
 
 

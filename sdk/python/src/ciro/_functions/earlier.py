@@ -6,9 +6,12 @@ limit for the age of GPUs, see `gpus.resources_for`. The cluster compares everyt
 """
 
 import asyncio
+import contextlib
+import datetime
 import hashlib
 import tarfile
 import tempfile
+import time
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
@@ -49,6 +52,14 @@ async def map_with(transport: Transport, key: str) -> Map | None:
     except ApiError:
         return None
     return Map(jobs, {it["name"]: it for it in fields.get("shared", [])}, fields.get("resources") or {})
+
+
+async def submitted_at(transport: Transport, jobs: Keyed) -> float:
+    """In seconds since 1970. Now, if the cluster does not tell."""
+    with contextlib.suppress(ApiError, IndexError):
+        job = await transport.call("GET", f"/jobs/{jobs.kept()[0]}")
+        return datetime.datetime.fromisoformat(job["submitted_at"].replace("Z", "+00:00")).timestamp()
+    return time.time()
 
 
 def context_in(shared: dict[str, Item]) -> list[Item]:

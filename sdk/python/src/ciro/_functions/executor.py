@@ -46,7 +46,7 @@ from .capture.large import Large
 from .capture.modules import OwnModules
 from .capture.pickling import Pickling, plain_state_of
 from .capture.snapshots import Snapshots
-from .futures import TellingFuture, take_unread, warn_of_unread
+from .futures import TellingFuture, is_known_to_fail, report_unread, take_unread
 from .launcher import Pool, Work
 from .options import FunctionOptions, check, may_share_process
 from .outages import Outages
@@ -91,6 +91,8 @@ class _Call(NamedTuple):
     future: Future[Any]
     arguments: object
     shared: frozenset[Large]
+    # By the monotonic clock.
+    made_at: float
 
 
 @dataclasses.dataclass(eq=False)
@@ -149,14 +151,14 @@ class Executor(concurrent.futures.Executor):
             try:
                 if getattr(function, "__module__", None) == "dask.local":
                     refusals.check_graph_of_dask()
-                known = self._function_of(function, owner)
+                known = function if isinstance(function, _Function) else self._function_of(function, owner)
                 arguments, large = known.pickling.freeze_without_large(args, kwargs)
                 own = self._snapshots.of(known.pickling.captured.modules)
                 kind = _Kind(known, own, frozenset(large), self._chunksize, owner)
             except Exception as error:
                 future.set_exception(error)
                 return future
-            call = _Call(future, arguments, frozenset(filter(None, large.values())))
+            call = _Call(future, arguments, frozenset(filter(None, large.values())), time.monotonic())
             self._waiting.setdefault(kind, collections.deque()).append(call)
             if len(self._running) < self._max_workers:
                 self._wake()
@@ -183,9 +185,9 @@ class Executor(concurrent.futures.Executor):
             return super().map(fn, *columns, timeout=timeout, **more)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Takes no more calls, and warns of failures that nobody has read. `cancel_futures` cancels waiting calls."""
+        """Takes no more calls, and reports failures that nobody has read. `cancel_futures` cancels waiting calls."""
         self._shut_down(wait, cancel_futures)
-        warn_of_unread(take_unread(self) if wait else [])
+        report_unread(take_unread(self) if wait else [], is_known_to_fail(self))
 
     def _shut_down(self, wait: bool = True, cancel_futures: bool = False) -> None:
         with self._lock:
@@ -212,7 +214,7 @@ class Executor(concurrent.futures.Executor):
         """A program that fails shows its own error."""
         self._shut_down()
         unread = take_unread(self)
-        warn_of_unread([] if has_failed else unread)
+        report_unread([] if has_failed else unread, is_known_to_fail(self))
 
     def abort(self) -> None:
         """Cancels all calls, also those whose jobs run, and waits for that. Later calls run as usual."""
@@ -254,6 +256,11 @@ class Executor(concurrent.futures.Executor):
         fetch = f"[{code_to_fetch('key', self._options)} {keys}"
         ids = [job.id for job in jobs if job.id]
         return Notice(ids if len(ids) == len(jobs) else [], "", fetch, f"[client.jobs(key).cancel() {keys}")
+
+    def _capture(self, function: object) -> _Function:
+        """The function with the values that it has now, for `_submit`."""
+        with self._lock:
+            return self._function_of(function)
 
     def _forget_time_of(self, function: Callable[..., Any]) -> None:
         """Its next calls travel alone again, until one has been short."""
@@ -346,6 +353,7 @@ class Executor(concurrent.futures.Executor):
             work = Work(function.name, function.pickled, function.pickling.captured.copy(), groups, self._options)
             shared = frozenset[Large]().union(*(call.shared for call in job.calls))
             work = work._replace(large=shared, pool=self._pool, own=kind.own, is_awaited=True)
+            work = work._replace(called_at=job.calls[0].made_at)
             run = self._client._loop.start(self._run(work, job))
             run.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, run)))
 
@@ -431,7 +439,11 @@ def _fail(future: Future[Any], error: BaseException) -> None:
 
 def _wait_for_all() -> None:
     for executor in list(to_end):
-        executor._end(has_failed=hasattr(sys, "last_value"))
+        # No exception can change the exit code any more.
+        try:
+            executor._end(has_failed=hasattr(sys, "last_value"))
+        except CiroError as error:
+            log.error("%s", error)
 
 
 # As for the pools of Python, the program waits for its calls at its end. Only this hook runs while threads still work.

@@ -1,16 +1,19 @@
 """The futures of an executor. They say after Ctrl-C that their jobs continue, and note failures that nobody reads."""
 
 import threading
+import weakref
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from .._errors import CiroError, without_our_frames
+from .._errors import CannotTravel, CiroError, RemoteError, without_our_frames
 from .._interrupts import Notice, waiting
 from .._transport import log
 
 # Each keeps its executor alive, which therefore warns at the end of the program.
 _unread: "dict[TellingFuture, BaseException]" = {}
+# The executors of which the program has read a failure that a local pool would not have had.
+_known_to_fail: "weakref.WeakSet[Any]" = weakref.WeakSet()
 
 
 class TellingFuture(Future[Any]):
@@ -28,7 +31,8 @@ class TellingFuture(Future[Any]):
         if not self.done():
             with waiting(self._notice_of):
                 super().exception(timeout)
-        _unread.pop(self, None)
+        if (error := _unread.pop(self, None)) and is_of_cluster(error):
+            _known_to_fail.add(self.owner)
         return super().exception()
 
     def cancel(self) -> bool:
@@ -48,11 +52,29 @@ def take_unread(owner: object) -> list[BaseException]:
     return [error for error in errors if error is not None]
 
 
-def warn_of_unread(errors: list[BaseException]) -> None:
-    for first in errors[:1]:
-        cause = f"{first.detail}\n{first.hint}".strip() if isinstance(first, CiroError) else first
+def is_known_to_fail(owner: object) -> bool:
+    return owner in _known_to_fail
+
+
+def report_unread(errors: list[BaseException], is_known: bool) -> None:
+    """Raises an error, unless the program has handled one of this kind, or a local pool would be silent too."""
+    of_cluster = list(filter(is_of_cluster, errors))
+    for first in (of_cluster or errors)[:1]:
+        cause, hint = (first.detail, first.hint) if isinstance(first, CiroError) else (str(first), "")
         calls = "1 call has" if len(errors) == 1 else f"{len(errors)} calls have"
-        log.warning("%s failed, and the program has not asked for the result. The first error is:\n%s", calls, cause)
+        text = f"{calls} failed, and the program has not asked for the result. The first error is:\n{cause}"
+        if of_cluster and not is_known:
+            raise CiroError("unread_failures", text, hint)
+        log.warning("%s", f"{text}\n{hint}".strip())
+
+
+def is_of_cluster(error: BaseException) -> bool:
+    """Whether the call would probably have succeeded here. An exception has a hint only in that case."""
+    if isinstance(error, RemoteError):
+        return error.code != "exception" or bool(error.hint)
+    # A local pool ends its unfinished calls too, and a result that nobody reads need not arrive.
+    is_harmless = isinstance(error, CiroError) and error.code in ("pool_ended", "result_differs")
+    return isinstance(error, CiroError | CannotTravel) and not is_harmless
 
 
 class _Waiters(list[Any]):

@@ -7,6 +7,7 @@ import dataclasses
 import functools
 import hashlib
 import json
+import os
 import time
 import uuid
 from collections.abc import Awaitable, Callable
@@ -15,7 +16,7 @@ from typing import Any, NamedTuple
 
 from .._amounts import resolve_amount
 from .._ends import Ends
-from .._errors import ApiError, CiroError
+from .._errors import ApiError, CannotTravel, CiroError
 from .._jobs import AsyncJob, jobs_of
 from .._keyed import Keyed, MapSize, error_if_incomplete, find_map, size_of
 from .._map import CONFLICT, FORGOTTEN, Mapper, groups
@@ -32,7 +33,7 @@ from .earlier import Item
 from .job_options import COMMAND, IMAGE, context_now, job_options_of, names_by_path, platform_of, settings_of
 from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
-from .options import FunctionOptions, has_one_log, is_checked, is_compared, price_within, saves
+from .options import FunctionOptions, has_one_log, is_checked, is_compared, price_within
 from .outages import Outages
 from .packages import bundle, choice, gpus
 from .repeats import Mark
@@ -73,6 +74,8 @@ class Work(NamedTuple):
     # Only a repeat of failed calls has these two: its mark, and the key of the first map.
     mark: Mark | None = None
     first_key: str = ""
+    # When its first call was made, by the monotonic clock, if that was before the launch.
+    called_at: float | None = None
     is_single_call: bool = False
     # It is one job, and the caller waits for its result at once.
     is_awaited: bool = False
@@ -115,12 +118,14 @@ class Launcher:
         """With a key that is not new, the jobs may exist already."""
         before = await earlier.map_with(self._transport, key) if key and not is_new else None
         key, options = key or uuid.uuid4().hex, work.options
-        self._warn_of_generators(work)
-        for text in work.captured.warnings:
-            self.warned.once(text, text)
+        for text in work.captured.differences:
+            raise CannotTravel(text)
+        if not before and not work.mark:
+            self._check_generators(work)
         own: OwnModules = work.own if work.own else await asyncio.to_thread(own_modules_of, work.captured, options)
+        origin = await self._origin_of(work, own, before.jobs if before else None)
         jobs = await _patiently(work, lambda: self._submit_with_advice(work, own, key, before)) if work.groups else []
-        return Launched(jobs, key, self._origin_of(work, own))
+        return Launched(jobs, key, origin)
 
     async def find(self, work: Work, key: str) -> Launched:
         """The jobs of the map with this key, which must have the same arguments. It submits nothing."""
@@ -135,7 +140,7 @@ class Launcher:
             advice = differences.advice_on_arguments(key, bool(size), bool(work.captured.classes_by_value))
             raise CiroError("other_arguments", detail, advice)
         own = await asyncio.to_thread(own_modules_of, work.captured, work.options)
-        return Launched(jobs_of(self._transport, self._ends, found), key, self._origin_of(work, own))
+        return Launched(jobs_of(self._transport, self._ends, found), key, await self._origin_of(work, own, found))
 
     async def compare_repeat(self, work: Work, found: Keyed) -> None:
         """A repeat whose submission was interrupted has only its first jobs."""
@@ -152,24 +157,36 @@ class Launcher:
             return True
         return bool(work.with_paths and await self._has_arguments(work.with_paths(), found, jobs))
 
-    def _origin_of(self, work: Work, own: OwnModules) -> Origin:
-        writes = [Path(it).absolute() for it in written.names_of(work.options.get("writes", []))]
-        names = [*(work.options.get("files") or ()), *(work.options.get("shared") or ())]
-        if writes and saves(work.options):
-            text = "a checkpoint lacks the directories of writes=, so a call that continues from one returns only"
-            self.warned.once("unsaved writes", f"{text} the files that it writes afterwards: keep them in outputs")
-        return Origin(work.captured, own, self.warned, writes, names, self._writers)
+    async def _origin_of(self, work: Work, own: OwnModules, existing: Keyed | None) -> Origin:
+        files, shared = work.options.get("files") or {}, work.options.get("shared") or {}
+        return Origin(
+            work.captured,
+            own,
+            self.warned,
+            writes=[Path(it).absolute() for it in written.names_of(work.options.get("writes", []))],
+            sent_names=[*files, *shared],
+            local_names=[name for name, it in files.items() if isinstance(it, os.PathLike)],
+            exclude=patterns_of(work.options.get("exclude", [])),
+            submitted_at=await earlier.submitted_at(self._transport, existing) if existing else time.time(),
+            called_at=work.called_at or time.monotonic(),
+            writers=self._writers,
+            directory=Path.cwd(),
+        )
 
-    def _warn_of_generators(self, work: Work) -> None:
+    def _check_generators(self, work: Work) -> None:
+        """One inside another object, such as a fitted model, may never be used."""
         captured = work.captured
-        self._generators.update(dict.fromkeys(captured.generators, len(work.groups)))
-        self._generators.update(captured.generators_in_calls)
-        for state in [*captured.generators, *captured.generators_in_calls]:
-            if self._generators[state] > 1:
-                name = captured.generators.get(state, "in the arguments")
-                text = f"several jobs of {work.name} get a copy of the random generator {name}"
-                advice = "pass each call a seed, and make the generator from it"
-                self.warned.once(f"generator {name}", f"{text}, and draw the same numbers: {advice}")
+        copies = (
+            collections.Counter(dict.fromkeys(captured.generators, len(work.groups))) + captured.generators_in_calls
+        )
+        for state in (it for it in copies if self._generators[it] + copies[it] > 1):
+            name = captured.generators.get(state, "in the arguments")
+            text = f"several jobs of {work.name} get a copy of the random generator {name}, and draw the same numbers"
+            advice = "pass each call a seed, and make the generator from it"
+            if state in captured.bare_generators:
+                raise CannotTravel(f"{text}: {advice}")
+            self.warned.once(f"generator {name}", f"{text} if they use it: {advice}")
+        self._generators.update(copies)
 
     async def _submit_with_advice(
         self, work: Work, own: OwnModules, key: str, before: earlier.Map | None
@@ -282,7 +299,7 @@ class Launcher:
 
     def _prepare(self, work: Work, own: OwnModules, machine: str) -> bundle.Packages:
         """Blocks."""
-        modules.warn_of_changes(own, work.captured, self.warned)
+        modules.refuse_changes(own, work.captured, self.warned)
         if work.pool:
             work.pool.modules.update(work.captured.modules, own.imports)
         packages = choice.for_calls(work.captured, work.options, work.pool.modules if work.pool else (), machine)

@@ -71,6 +71,8 @@ def check(options: FunctionOptions) -> None:
         raise TypeError("keep_warm is the time for which the process is kept, such as 60 or '5m'; 0 keeps none")
     if options.get("keep_warm") and not may_share_process(options):
         raise ValueError("keep_warm cannot be combined with check, redundancy, checkpoints, or the outputs of jobs")
+    if filled and saves(options):
+        raise ValueError("a checkpoint would lack the directories of writes=: write these files to outputs instead")
     if options.get("pickle_results") and not options.get("trusted"):
         raise ValueError("pickle_results needs trusted=True: a pickle can run any code on this machine")
 

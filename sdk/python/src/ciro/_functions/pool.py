@@ -1,6 +1,9 @@
 """A `multiprocessing.Pool` whose tasks go to an executor. Its methods and results are those of the standard library.
 
-Invariant: no result waits for ever, also after `terminate`.
+Invariants
+
+* No result waits forever, also after `terminate`.
+* A call has the globals that the script had when the pool was made, or is refused.
 """
 
 import functools
@@ -14,8 +17,9 @@ from concurrent.futures import Future
 from typing import Any
 
 from .._errors import CiroError
+from .capture.script_globals import ScriptGlobals
 from .executor import Executor, to_end
-from .futures import warn_of_unread
+from .futures import is_of_cluster, report_unread
 
 # The types of the standard library do not have its private names.
 _standard: Any = multiprocessing.pool
@@ -36,6 +40,7 @@ class Pool(multiprocessing.pool.Pool):
         self._start = initializer and functools.cache(lambda: initializer(*arguments))
         self._setting, self._room = threading.RLock(), threading.Semaphore(_AHEAD * executor._max_workers)
         self._errors, self._in_callback, self._processes = dict[int, list[BaseException]](), -1, executor._max_workers
+        self._globals = ScriptGlobals()
         given = self._taskqueue, self._send, queue.SimpleQueue[None](), (), self._cache
         self._sender: Any = threading.Thread(target=_standard.Pool._handle_tasks, args=given, daemon=True)
         vars(self._sender).update(_state=_standard.RUN)
@@ -46,13 +51,43 @@ class Pool(multiprocessing.pool.Pool):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._end(has_failed=kind is not None and not issubclass(kind, SystemExit))
 
+    def apply_async(self, func: Any, *args: Any, **kwargs: Any) -> Any:
+        """As in a local pool. Like each `map`, it refuses a function whose globals have changed since the start."""
+        return super().apply_async(self._captured(func), *args, **kwargs)
+
+    def imap(self, func: Any, iterable: Iterable[Any], chunksize: int | None = 1, **more: Any) -> Any:
+        """The results in order. It reads the iterable only some way ahead, so that may be endless."""
+        return super().imap(self._captured(func, None if chunksize == 1 else map), iterable, chunksize, **more)
+
+    def imap_unordered(self, func: Any, iterable: Iterable[Any], chunksize: int | None = 1, **more: Any) -> Any:
+        """As `imap`, but in the order in which the calls finish."""
+        captured = self._captured(func, None if chunksize == 1 else map)
+        return super().imap_unordered(captured, iterable, chunksize, **more)
+
+    def _map_async(self, func: Any, iterable: Iterable[Any], mapper: Any, *args: Any) -> Any:
+        return _standard.Pool._map_async(self, self._captured(func, _MAPS[id(mapper)]), iterable, mapper, *args)
+
+    def _captured(self, function: Any, mapper: Any = None) -> Any:
+        """Runs in the caller's thread, which may change a global as soon as this method has returned."""
+        # The function of a chunk must be the executor's callable, or it would not share the initializer's globals.
+        if mapper:
+            function = functools.update_wrapper(functools.partial(mapper, function), function, ["__name__"], [])
+        function = (self._start, function) if self._start else function
+        try:
+            captured = self._executor._capture(function)
+        except Exception:
+            # As in a local pool, the result gets this error.
+            return function
+        self._globals.check(captured.pickling.captured.functions)
+        return captured
+
     def close(self) -> None:
         """Takes no more calls."""
         self._state = _standard.CLOSE if self._state == _standard.RUN else self._state
         self._taskqueue.put(None)
 
     def join(self) -> None:
-        """Waits for all calls, after `close` or `terminate`. It warns of failures that nobody has read."""
+        """Waits for all calls, after `close` or `terminate`. It reports failures that nobody has read."""
         if self._state == _standard.RUN:
             raise ValueError("Pool is still running")
         self._sender.join()
@@ -75,17 +110,15 @@ class Pool(multiprocessing.pool.Pool):
         if self._state != _standard.TERMINATE:
             self.terminate()
             unread = [errors[0] for errors in self._errors.values() if not any(it.__traceback__ for it in errors)]
-            warn_of_unread([] if has_failed else unread)
+            read = (it for errors in self._errors.values() for it in errors if it.__traceback__)
+            report_unread([] if has_failed else unread, any(map(is_of_cluster, read)))
 
     def _send(self, task: tuple[int, int, Any, Any, Any]) -> None:
         job, place, function, args, kwargs = task
-        # The function of a chunk must be the executor's callable, or it would not share the initializer's globals.
-        if mapper := _MAPS.get(id(function)):
-            function, args = functools.partial(mapper, args[0][0]), args[0][1:]
-            functools.update_wrapper(function, function.args[0], ["__name__"], [])
+        if is_chunk := id(function) in _MAPS:
+            function, args = args[0][0], args[0][1:]
         self._room.acquire()
-        function = (self._start, function) if self._start else function
-        future = self._executor._submit(function, tuple(args), kwargs, owner=(job,) if mapper else None)
+        future = self._executor._submit(function, tuple(args), kwargs, owner=(job,) if is_chunk else None)
         future.add_done_callback(functools.partial(self._finish, job, place))
 
     def _finish(self, job: int, place: int, future: Future[Any]) -> None:

@@ -196,10 +196,17 @@ def run(name, make_pool, said):
         before()
     with make_pool(options) as pool:
         futures = [pool.submit(function, number) for number in range(calls)]
+        errors = [str(it.exception()) for it in futures if it.exception()]
         outcomes = [described(function, future.exception() or future.result()) for future in futures]
     is_random = function in (function_of_the_global_generator, own_generator)
     warnings, said[:] = said[:], []
-    return {"outcomes": len(set(outcomes)) if is_random else outcomes, "files": files(), "warnings": warnings}
+    found = {
+        "outcomes": len(set(map(str, outcomes))) if is_random else outcomes,
+        "files": files(),
+        "warnings": warnings,
+    }
+    # The texts of a function's own exceptions differ by their tracebacks.
+    return found | {"errors": [it for it in errors if "ciro run" in it and "Traceback" not in it]}
 
 
 def main(where):

@@ -2,6 +2,7 @@
 
 import collections
 import copy
+import types
 
 
 class Captured:
@@ -17,11 +18,16 @@ class Captured:
         # The name of each random generator by its state, and how many calls have it in their arguments.
         self.generators: dict[bytes, str] = {}
         self.generators_in_calls = collections.Counter[bytes]()
+        # The states of those that are a variable or an argument themselves, and not a part of another object.
+        self.bare_generators: set[bytes] = set()
         # The globals of the function that can change, by their module and name.
         self.globals: dict[tuple[str, str], object] = {}
         # The digest of the classes that only arguments have. Only a function with `keep_warm` needs it.
         self.argument_classes = ""
-        self.warnings: list[str] = []
+        # Why the function would give another result on a worker, each with its fix.
+        self.differences: list[str] = []
+        # Those that go by value with the function.
+        self.functions: list[types.FunctionType] = []
         # The real path and the lines before a function, by the name of its file on the worker.
         self.places: dict[str, tuple[str, int]] = {}
 

@@ -1,7 +1,7 @@
 """Finds the values of own modules that were changed after their import. A worker imports them again, and loses those.
 
 It reads source code, and imports nothing. A value counts as changed if it differs from the literal in its module, or if
-a script assigns to it.
+it has none and a script assigns to it.
 """
 
 import ast
@@ -24,9 +24,11 @@ def changed(sources: Mapping[str, bytes], scripts: Iterable[str], sent: Containe
     `sent` names the functions that run on the worker, whose assignments do not count.
     """
     loaded = {name: module for name in sources if (module := sys.modules.get(name))}
-    found = [f"{name}.{it}" for name, module in loaded.items() for it in _unlike_their_literals(module, sources[name])]
-    found += [it for name in scripts if name in sys.modules for it in _assigned_in(sys.modules[name], loaded, sent)]
-    return sorted(set(found))
+    compared = {
+        f"{name}.{path}": is_equal for name, it in loaded.items() for path, is_equal in _compared(it, sources[name])
+    }
+    assigned = (it for name in scripts if name in sys.modules for it in _assigned_in(sys.modules[name], loaded, sent))
+    return sorted(name for name in {*compared, *assigned} if not compared.get(name))
 
 
 @functools.lru_cache(1024)
@@ -36,15 +38,16 @@ def _parsed(source: str | bytes) -> ast.Module:
     return ast.Module([], [])
 
 
-def _unlike_their_literals(module: types.ModuleType, source: bytes) -> Iterator[str]:
+def _compared(module: types.ModuleType, source: bytes) -> Iterator[tuple[str, bool]]:
+    """Whether each value still equals its literal."""
     for path, literal in _literals(source).items():
         value: Any = module
         for part in path:
             value = vars(value).get(part, literal) if isinstance(value, type | types.ModuleType) else literal
         # A class may turn its values into something else, as an enum does. A decorator may fill a registry.
         is_comparable = (len(path) == 1 or type(value).__module__ == "builtins") and not _has_code(value)
-        if is_comparable and not _is_equal(value, literal):
-            yield ".".join(path)
+        if is_comparable:
+            yield ".".join(path), _is_equal(value, literal)
 
 
 def _is_equal(value: object, literal: object) -> bool:

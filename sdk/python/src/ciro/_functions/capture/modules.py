@@ -1,8 +1,8 @@
 """Finds the project's own modules that a function needs: those that it names, and all that they import.
 
 A module is the project's own if it belongs neither to Python nor to an installed distribution. A package goes whole,
-by the rules for a project's directory. A file that git ignores goes only if it is imported, and with a warning. Nothing
-else that lies beside the script is sent.
+by the rules for a project's directory. A file that git ignores goes only if it is imported, and is generated or
+allowed. Nothing else that lies beside the script is sent.
 """
 
 import ast
@@ -20,7 +20,9 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
-from ... import _git
+from ... import _ciroignore, _git
+from ..._errors import CannotTravel, CiroError
+from ..._ignore import Matcher
 from ..._transport import log
 from ..._tree import Tree, is_sent_as_module
 from ..._uploads import seekable
@@ -125,16 +127,25 @@ def collect(used: Iterable[str], exclude: Sequence[str]) -> OwnModules:
     return own
 
 
-def warn_of_changes(own: OwnModules, captured: Captured, warned: Warned) -> None:
-    """Names what differs between the loaded modules and those that a worker imports. Blocks."""
+def refuse_changes(own: OwnModules, captured: Captured, warned: Warned) -> None:
+    """Raises an error if the loaded modules differ from those that a worker imports. Blocks."""
     for module in (source.module for source in own.sources.values() if source.is_edited):
-        text = f"the file of {module} was edited after its import, and workers get the new text"
-        warned.once(f"edited {module}", f"{text}: use importlib.reload({module}), or restart")
-    texts = {it.module: it.content for it in own.sources.values() if it.spec and not it.is_edited}
+        text = f"the file of {module} was edited after its import, and workers would get the new text"
+        raise CannotTravel(f"{text}: use importlib.reload({module}), or restart")
+    texts = {it.module: it.content for it in own.sources.values() if it.spec}
     sent = {name.strip("<'>") for name in captured.places}
-    for name in module_state.changed(texts, ["__main__", *defining_modules], sent) if texts else []:
-        text = f"{name} was changed after its import, and workers import its module again: pass it as an argument"
-        warned.once(name, text)
+    changed = module_state.changed(texts, ["__main__", *defining_modules], sent) if texts else []
+    # A private variable is usually a cache, which a worker fills again.
+    private = [name for name in changed if name.rpartition(".")[2].startswith("_")]
+    if public := [name for name in changed if name not in private]:
+        changes = " and ".join(f"{name} was changed" for name in public)
+        raise CannotTravel(
+            f"{changes} after the import, and workers import your modules again. Leave it as it is here: pass the "
+            "value as an argument, or set it in the function. For a cache, use @functools.cache"
+        )
+    for name in private:
+        text = f"{name} was changed after its import, and workers import its module again"
+        warned.once(name, f"{text}: unless it is a cache, pass the value as an argument")
 
 
 def _module_of(name: Path) -> str:
@@ -170,8 +181,23 @@ def _files_of(module: str, exclude: Sequence[str], known: Container[Path]) -> It
         if name in known or not is_sent_as_module(path, _root_of(name, path), exclude):
             continue
         if (name, path) not in found and _git.ignores(path):
-            log.warning("%s is sent although git ignores it, because it is imported; .ciroignore keeps it here", path)
+            _check_ignored(name, path, exclude)
         yield name, path
+
+
+def _check_ignored(name: Path, path: Path, exclude: Sequence[str]) -> None:
+    """Such a module often has settings with passwords. That says nothing if git ignores the whole project."""
+    real = path.parent.resolve() / path.name
+    patterns = [it for above in reversed(real.parents) for it in _ciroignore.patterns_in(above)]
+    patterns += _ciroignore.parse_exclude(exclude, _root_of(name, path).resolve())
+    if Matcher(patterns).deciding(real.as_posix(), False):
+        return
+    is_generated = path.suffix != ".py" or path.stem.endswith(("_version", "_pb2", "_pb2_grpc"))
+    if not is_generated and not _git.ignores(path.parents[len(name.parts) - 1]):
+        detail = f"{path} is imported, but git ignores it, so it may have secrets that workers could read"
+        hint = f"Add the line !{path.name} to {path.parent / '.ciroignore'} to send it, or {path.name} to leave it out."
+        raise CiroError("ignored_module", detail, hint)
+    log.warning("%s is sent although git ignores it, because it is imported; .ciroignore keeps it here", path)
 
 
 def _root_of(name: Path, path: Path) -> Path:

@@ -85,14 +85,25 @@ class Pickling:
                 given = [*enumerate(args, 1), *kwargs.items()]
                 name = next((name for name, value in given if not _can_pickle(value)), "")
                 raise refusals.of_argument(f"the argument {name}".strip(), error) from None
-        self.captured.generators_in_calls.update(pickler.generators.values())
+        # A process pool gives each call a copy too. Only an executor's calls have large values.
+        if large is None:
+            self.captured.generators_in_calls.update(pickler.generators.values())
+            self._note_bare(pickler, [*args, *kwargs.values()])
         return file.getvalue()
+
+    def _note_bare(self, pickler: Pickler, values: Iterable[object]) -> None:
+        self.captured.bare_generators.update(
+            pickler.generators[id(it)] for it in values if id(it) in pickler.generators
+        )
 
     def _note(self, picklers: list[Pickler]) -> None:
         self.captured.generators = _unseeded(picklers)
         self.captured.globals = _changeable_globals(_functions_of(picklers))
         self._of_function = set(self.captured.classes_by_value)
-        self.captured.warnings = [*unreached.warnings_for(_functions_of(picklers), self.captured.classes_by_value)]
+        self.captured.functions = functions = _functions_of(picklers)
+        self.captured.differences = [*unreached.differences_of(functions, self.captured.classes_by_value)]
+        for pickler in (it for it in picklers if it.generators):
+            self._note_bare(pickler, (value for _, value in _variables_of(functions)))
         self._namespaces = {name: it for pickler in reversed(picklers) for name, it in pickler.namespaces.items()}
 
 

@@ -1,7 +1,7 @@
 """Reads the source of an own module as this process has imported it.
 
 A text that was read once is used until the module is loaded again, so saving the file changes no call. If the file was
-edited before that first reading, the imported text is lost, and only a warning is possible.
+edited before that first reading, the imported text is lost, and the call is refused.
 """
 
 import contextlib

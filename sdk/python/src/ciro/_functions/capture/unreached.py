@@ -7,10 +7,10 @@ from collections.abc import Callable, Collection, Iterator
 from .pickler import names_in
 
 
-def warnings_for(functions: list[types.FunctionType], classes: Collection[type]) -> Iterator[str]:
+def differences_of(functions: list[types.FunctionType], classes: Collection[type]) -> Iterator[str]:
     """`functions` and `classes` are all that go by value."""
     names = {name for function in functions for name in names_in(function.__code__)}
-    if "argv" in names and sys.argv[1:]:
+    if sys.argv[1:] and any({"sys", "argv"} <= set(names_in(function.__code__)) for function in functions):
         yield "the function reads sys.argv, which has no arguments on a worker: pass them to the call"
     if "__subclasses__" in names:
         subclasses_of: Callable[[type], list[type]] = type.__subclasses__

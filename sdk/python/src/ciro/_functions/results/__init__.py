@@ -1,1 +1,1 @@
-"""Turns the answer of a worker, which may be a stranger's, into values, exceptions, files and warnings."""
+"""Turns the answer of a worker, which may be a stranger's, into values, exceptions, and files."""

@@ -36,6 +36,9 @@ _BY_SUMMARY = {
     r"cannot open shared object file": "The image lacks a system library: pass an image= that has it.",
     r"'function' object has no attribute '(remote|submit|map)'": "Jobs cannot start jobs: call the function directly.",
     r"^FileNotFoundError|^OSError: Cannot save file into a non-existent directory": _FILES,
+    r"^PermissionError|^OSError: .*Read-only file system": (
+        f'A call cannot write into shared= or outside its directory. Use writes=["out"], and relative paths.\n{OR_RUN}'
+    ),
 }
 
 

@@ -15,18 +15,20 @@ import operator
 import os
 import pickle
 import re
+import shutil
 import tempfile
 import types
 import uuid
 import zoneinfo
 from collections.abc import Callable
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import IO, Any
 
 from ..._errors import VerificationError
 from . import own_classes
 from .origin import Origin
 from .remote_errors import printable
+from .written import Taking
 
 # A result may have so many files, or one for each block of the bytes that it may have.
 _FILES_LEAST = 10_000
@@ -63,6 +65,9 @@ class Decoder:
         self._file, self._may_unpickle, self._origin = file, may_unpickle, origin
         self._left, self._files_left = file.seek(0, io.SEEK_END), max(_FILES_LEAST, max_bytes // _BLOCK_BYTES)
         file.seek(0)
+        # What the values have lost on their way. The caller empties it.
+        self.losses: list[str] = []
+        self._temporary: set[Path] = set()
 
     def decode(self, fields: dict[str, Any]) -> object:
         match fields.get("$"):
@@ -105,6 +110,8 @@ class Decoder:
                 return self._save(self._new_path(name), size, False)
             case ["directory", str(name), list(entries)]:
                 return self._directory(self._new_path(name), entries)
+            case ["path", str(name), bool(is_relative), Path() | None as copy]:
+                return self._local_path(name, is_relative, copy)
             case ["object", str(module), str(name), content, dict(attributes)]:
                 return self._object(module, name, content, attributes)
             case ["object", str(module), str(name), dict() | str() as content] if self._origin is None:
@@ -129,7 +136,8 @@ class Decoder:
 
     def _new_path(self, name: str) -> Path:
         self._count_file()
-        return Path(tempfile.mkdtemp(prefix="ciro-"), re.sub(r"[^\w .+-]", "_", name).strip(". ") or "result")
+        self._temporary.add(directory := Path(tempfile.mkdtemp(prefix="ciro-")))
+        return Path(directory, re.sub(r"[^\w .+-]", "_", name).strip(". ") or "result")
 
     def _save(self, path: Path, size: int, is_executable: bool) -> Path:
         content = self._take(size)
@@ -156,6 +164,21 @@ class Decoder:
                 self._save(path, size, is_executable)
         return root
 
+    def _local_path(self, name: str, is_relative: bool, copy: Path | None) -> Path:
+        """A worker can name only what it was sent, or may write. Its copy serves if its files are not written here."""
+        origin, parts = self._origin, PurePosixPath(name).parts
+        if not parts or ".." in parts or Path(name).anchor or "\\" in name:
+            raise ValueError("a path leads out of the working directory")
+        if origin is None or origin.taking is Taking.NONE:
+            return copy or Path(name)
+        is_sent = {".", parts[0]} & {it.partition("/")[0] for it in origin.sent_names}
+        if not is_sent and not any(map((origin.directory / name).is_relative_to, origin.writes)):
+            raise ValueError("it has a path that is neither sent nor written")
+        if copy and copy.parent in self._temporary:
+            self._temporary.remove(copy.parent)
+            shutil.rmtree(copy.parent)
+        return Path(name) if is_relative else origin.directory / name
+
     def _object(self, module: str, name: str, content: Any, attributes: dict[str, Any]) -> object:
         """A class that only the worker has made or imported is not rebuilt."""
         plain = attributes if content is None else content
@@ -163,15 +186,13 @@ class Decoder:
             return plain
         kind = self._origin.class_named(module, name)
         if kind is None and (self._origin.modules.has(module) or "<locals>" in name):
-            return self._instead(f"{module}.{name}", plain)
+            return self._without(f"the class {module}.{name}", plain)
         if kind is None or not self._origin.is_own(kind):
             raise ValueError("it names a class that this client has not sent")
         return own_classes.rebuild(kind, content, attributes)
 
     def _without(self, what: str, content: object) -> object:
-        if self._origin:
-            what, advice = printable(what[:100]), "pickle_results=True keeps it, with trusted=True"
-            self._origin.warned.once(what, f"a result arrives without {what}: {advice}")
+        self.losses.append(printable(what[:100]))
         return content
 
     def _instead(self, name: str, content: object) -> object:

@@ -1,5 +1,6 @@
 """What a client knows about the calls that it has submitted, and needs for their results."""
 
+import math
 import sys
 from collections.abc import Collection, Sequence
 from pathlib import Path
@@ -19,11 +20,21 @@ class Origin(NamedTuple):
     writes: Sequence[Path] = ()
     # The names in `files` and `shared`.
     sent_names: Collection[str] = ()
+    # Those in `files` that stand for a file or a directory here.
+    local_names: Collection[str] = ()
+    # The patterns of `exclude`.
+    exclude: Sequence[str] = ()
+    # When the jobs were submitted, in seconds since 1970.
+    submitted_at: float = math.inf
+    # When their first call was made in this process, by the monotonic clock.
+    called_at: float = 0
     # Shared by all calls of a client.
     writers: Writers | None = None
     taking: Taking = Taking.ALL
     # The number of the repeat that the job belongs to, or 0.
     repeat: int = 0
+    # The working directory at the submission.
+    directory: Path = Path()
 
     def is_own(self, kind: type) -> bool:
         return kind in self.captured.classes_by_value or self.modules.has(kind.__module__)

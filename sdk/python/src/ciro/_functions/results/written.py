@@ -4,6 +4,7 @@ Invariants
 
 * A worker writes only below those directories, and not through a link inside them.
 * A local file is lost only if the job had it, or is known to have written it from its beginning.
+* Of two jobs that may have run at the same time, neither replaces the other's file.
 """
 
 import enum
@@ -12,12 +13,16 @@ import hashlib
 import os
 import shutil
 import tempfile
+import threading
+import time
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import NamedTuple
 
 # Beside a directory of `writes=`, it has the local files that jobs may have replaced by mistake.
 _REPLACED = ".ciro-replaced"
+# The results of an executor are read in several threads.
+_moving = threading.Lock()
 
 
 class Taking(enum.Enum):
@@ -33,12 +38,21 @@ class Writer(NamedTuple):
     job_id: str
     # 0 for the first jobs of a map, 1 for its first repeat, and so on.
     repeat: int
+    # By the monotonic clock: when its calls were made, and when it has written the file here.
+    called_at: float
+    written_at: float = 0
+
+    def races_with(self, earlier: "Writer | None") -> bool:
+        """A call that was made after the earlier file had arrived means to replace it."""
+        if earlier is None or earlier.job_id == self.job_id or self.repairs(earlier):
+            return False
+        return earlier.written_at > self.called_at
 
     def repairs(self, earlier: "Writer | None") -> bool:
         return earlier is not None and earlier.repeat < self.repeat
 
 
-# The job whose content a local file has. Only for appended files, and for those of jobs that were repeated.
+# The job whose content a local file has.
 Writers = dict[Path, Writer]
 
 
@@ -57,6 +71,8 @@ class Moved(NamedTuple):
     kept: list[Path]
     # The new names of local files that unseen ones have replaced.
     saved: list[Path]
+    # The files that stay as another job has written them.
+    contested: list[Path]
 
 
 def names_of(writes: Sequence[str | os.PathLike[str]]) -> list[str]:
@@ -71,23 +87,30 @@ def move(copy: Path, to: Path, openings: Openings, taking: Taking, writer: Write
 
     A file that the function has only appended to replaces no other. It gets a new name.
     """
-    moved = Moved([], [], [])
+    with _moving:
+        return _move(copy, to, openings, taking, writer, writers)
+
+
+def _move(copy: Path, to: Path, openings: Openings, taking: Taking, writer: Writer, writers: Writers) -> Moved:
+    moved = Moved([], [], [], [])
     for path, target in [] if taking is Taking.NONE else _files(copy, to):
-        is_part = _is_among(target, openings.appended)
-        if is_part and (own := _name_of_part(path, target, writer, writers.get(target))) != target:
+        is_part, earlier = _is_among(target, openings.appended), writers.get(target)
+        if is_part and target.exists() and not path.stat().st_size:
+            continue
+        if is_part and (own := _name_of_part(path, target, writer, earlier)) != target:
             moved.renamed.append(target := own)
-        elif taking is Taking.NEW and _differs(path, target) and not writer.repairs(writers.get(target)):
+        elif taking is Taking.NEW and _differs(path, target) and not writer.repairs(earlier):
             moved.kept.append(target)
+            continue
+        elif writer.races_with(earlier) and _differs(path, target):
+            moved.contested.append(target)
             continue
         elif _is_among(target, openings.unseen) and _differs(path, target):
             moved.saved.append(_save(target, to, writer))
-        # Two jobs may write one file, and nobody must find it half written.
+        # Nobody must find the file half written.
         with tempfile.TemporaryDirectory(prefix=".ciro-", dir=target.parent) as beside:
             Path(shutil.move(path, beside)).replace(target)
-        if is_part or taking is Taking.NEW:
-            writers[target] = writer
-        else:
-            writers.pop(target, None)
+        writers[target] = writer._replace(written_at=time.monotonic())
     shutil.rmtree(copy.parent)
     return moved
 

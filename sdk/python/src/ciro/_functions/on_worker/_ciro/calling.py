@@ -9,7 +9,7 @@ from collections.abc import Coroutine, Generator
 from typing import Any, NamedTuple
 
 from . import client_paths, left_files, loading
-from .encoding import Encoder
+from .encoding import Encoder, Places
 from .failures import Describer
 from .journal import Journal
 from .missed import Missed, has_downloaded_model
@@ -31,11 +31,18 @@ def missed() -> Missed:
     return Missed(loading.context().get("variables", []))
 
 
+@functools.cache
+def inputs() -> frozenset[str]:
+    """The names in `shared` and `files` of an executor. It is first called before any call."""
+    names = os.listdir(loading.files()) if loading.context().get("is_executor") else []
+    return frozenset(it for it in names if it != "outputs" and not it.startswith(".ciro-"))
+
+
 def run_calls(task: Task, journal: Journal, files: str, first: int) -> None:
     """`first` is above 0 if an earlier process has died in a call."""
     settings = task.settings
     secrets = [os.environ[name] for name in settings["secrets"]]
-    encoder = Encoder(journal.bytes, settings["keeps_scalars"])
+    encoder = Encoder(journal.bytes, settings["keeps_scalars"], Places(files, settings["writes"], inputs()))
     encode = encoder.pickled if settings["pickles"] else encoder.encode
     describer = Describer(files, secrets, encoder.encode)
     process = os.getpid()
@@ -53,10 +60,11 @@ def run_calls(task: Task, journal: Journal, files: str, first: int) -> None:
             result = describer.describe(error)
         os.chdir(files)
         journal.add(result)
+    lost = left_files.since(task.files_before, encoder.copied, settings["writes"])
     if watch:
-        lost = left_files.since(task.files_before, encoder.copied, settings["writes"])
-        lost["left"] += client_paths.take_written_outside(files)[: left_files.NAMED_MAX]
-        journal.write_notes({**lost, "has_downloaded": has_downloaded_model(), **watch.take(secrets)})
+        journal.write_notes({**lost, "has_downloaded": has_downloaded_model(), **watch.take(secrets, encoder.copied)})
+    else:
+        journal.write_notes({**lost, "left": [], "has_left": bool(lost["left"])})
 
 
 def call(arguments: Any, watch: Missed | None) -> object:

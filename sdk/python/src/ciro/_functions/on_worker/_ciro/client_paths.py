@@ -6,13 +6,9 @@ Invariant: only what is opened is redirected. A path in an argument or a result 
 import functools
 import importlib.util
 import os
-import sys
 from typing import Any
 
 from . import loading
-
-# The files that fsspec has opened for writing.
-_written: set[str] = set()
 
 
 @functools.cache
@@ -29,17 +25,4 @@ def redirect(files: str) -> None:
         is_foreign = known is not None and not f"{given}/".startswith(f"{files}/")
         return strip(f"{files}/{names[known]}{given.removeprefix(known)}" if known and is_foreign else path)
 
-    def note(event: str, args: tuple[Any, ...]) -> None:
-        creates = event == "open" and args[2] & os.O_CREAT
-        if creates and sys._getframe(1).f_globals.get("__name__") == LocalFileSystem.__module__:
-            _written.add(str(args[0]))
-
     LocalFileSystem._strip_protocol = staticmethod(place_of)
-    sys.addaudithook(note)
-
-
-def take_written_outside(files: str) -> list[str]:
-    """Such a file is lost, although its call succeeds."""
-    found = sorted(it for it in _written if not it.startswith(f"{files}/") and os.path.exists(it))
-    _written.clear()
-    return found

@@ -8,8 +8,8 @@ import operator
 import os
 import sys
 import types
-from collections.abc import Callable
-from typing import IO, Any
+from collections.abc import Callable, Collection
+from typing import IO, Any, NamedTuple
 
 from .own_code import is_own
 
@@ -57,7 +57,7 @@ def parts_of(value: Any) -> tuple[object, dict[str, object]]:
 
 
 def without(what: str, encoded: object) -> object:
-    """The client warns that the value has lost this."""
+    """The value has lost this, so the client raises an error for its call."""
     return tag("without", what, encoded)
 
 
@@ -85,11 +85,19 @@ BASES: tuple[Any, ...] = (tuple, frozenset, str, bytes, int, float, dict, list, 
 FACTORIES = (list, dict, set, tuple, int, float, str, bool, collections.Counter, None)
 
 
+class Places(NamedTuple):
+    """The paths of the job that the client has too."""
+
+    root: str
+    writes: Collection[str]
+    inputs: Collection[str]
+
+
 class Encoder:
     """With `keeps_scalars`, a number of NumPy does not become one of Python."""
 
-    def __init__(self, file: IO[bytes], keeps_scalars: bool) -> None:
-        self._file, self._keeps_scalars = file, keeps_scalars
+    def __init__(self, file: IO[bytes], keeps_scalars: bool, places: Places | None = None) -> None:
+        self._file, self._keeps_scalars, self._places = file, keeps_scalars, places
         # The absolute paths of the files that were copied.
         self.copied: set[str] = set()
 
@@ -141,11 +149,22 @@ class Encoder:
             return tag("SimpleNamespace", self._pairs(vars(value)))
         if kind in (bytes, bytearray):
             return self._written(kind.__name__, lambda file: file.write(value))
-        if isinstance(value, os.PathLike) and os.path.isdir(value):
-            return self.directory(os.fspath(value))
-        if isinstance(value, os.PathLike):
-            return tag("file", self._copy(value), os.path.basename(value))
-        return None
+        return self._path(os.fspath(value)) if isinstance(value, os.PathLike) else None
+
+    def _path(self, path: str) -> object:
+        """One below `writes=` has its content too, for a client that writes no files."""
+        if not self._places:
+            return self._content(path)
+        name = os.path.relpath(path, self._places.root)
+        is_relative = name == os.path.normpath(path)
+        if f"{name}/".startswith(tuple(f"{it}/" for it in self._places.writes)):
+            return tag("path", name, is_relative, self._content(path) if os.path.exists(path) else None)
+        if name.partition("/")[0] in self._places.inputs:
+            return tag("path", name, is_relative, None)
+        return self._content(path)
+
+    def _content(self, path: str) -> object:
+        return self.directory(path) if os.path.isdir(path) else tag("file", self._copy(path), os.path.basename(path))
 
     def _pairs(self, value: Any) -> object:
         return [self.encode(list(pair)) for pair in value.items()]
@@ -235,7 +254,11 @@ class Encoder:
         kind, (content, attributes) = type(value), parts_of(value)
         if not is_own(kind) or hasattr(kind, "__del__"):
             name = f"{kind.__module__}.{kind.__qualname__}"
-            return None if content is None else tag("instead", name, self.encode(content))
+            if content is None:
+                return None
+            plain = self.encode(content)
+            is_equal = isinstance(value, type(content))
+            return tag("instead", name, plain) if is_equal else without(f"the class {name}", plain)
         # The state of a library's class may be anywhere.
         is_whole = all(base is object or is_own(base) or base.__module__ in ("abc", "typing") for base in kind.__mro__)
         if content is None and not is_whole:

@@ -61,7 +61,7 @@ class Journal:
         return [result for _, _, result in lines]
 
     def write_notes(self, notes: dict[str, object]) -> None:
-        """What the client may warn of."""
+        """What the calls have missed or left, for the client to judge."""
         if any(notes.values()):
             with open(self._notes, "w") as file:
                 json.dump({name: it for name, it in notes.items() if it}, file)

@@ -1,4 +1,4 @@
-"""Finds the files that the calls have written into the working directory. They end with the job."""
+"""Finds the files of the working directory that the calls have made, changed or deleted. They end with the job."""
 
 from __future__ import annotations
 
@@ -31,9 +31,11 @@ def entries() -> Iterator[os.DirEntry[str]]:
 
 
 def since(before: dict[str, int], returned: set[str], writes: list[str]) -> dict[str, list[str]]:
-    """The new files and the changed ones. The client gets the absolute paths in `returned`, and all below `writes`."""
+    """The new, changed and deleted files. The client gets the absolute paths in `returned`, and all below `writes`."""
     below = tuple(f"{it}/" for it in writes)
     written = (name for name, time in versions().items() if before.get(name) != time and not name.startswith(below))
     lost = sorted(name for name in written if os.path.abspath(name) not in returned)
     left = [name for name in lost if name not in before and os.path.basename(name)[0] != "."]
-    return {"left": left[:NAMED_MAX], "changed": [name for name in lost if name in before][:NAMED_MAX]}
+    changed = [name for name in lost if name in before]
+    deleted = sorted(name for name in before if not os.path.lexists(name))
+    return {"left": left[:NAMED_MAX], "changed": changed[:NAMED_MAX], "deleted": deleted[:NAMED_MAX]}

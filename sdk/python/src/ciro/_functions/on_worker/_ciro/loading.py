@@ -65,6 +65,8 @@ class Loaded:
             unpickler = Unpickler(file, hooks=self._definitions.for_function())
             first, helpers = unpickler.load(), unpickler.load()
         is_divided = context().get("is_executor")
+        self._lasting: list[Any]
+        self._callable: bytes | None
         self._lasting, used_globals, self._callable = first if is_divided else ([first], [], None)
         self._definitions.complete(used_globals, context().get("aliases", []))
         self.sent = helpers if is_divided else [first, *helpers]

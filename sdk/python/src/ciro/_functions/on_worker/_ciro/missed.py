@@ -9,10 +9,12 @@ from __future__ import annotations
 import itertools
 import os
 import sys
+import time
 import types
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
+from .outside import Outside
 from .own_code import is_own_code
 
 NOTED_MAX = 100
@@ -24,6 +26,7 @@ PLAIN_MODULES = {"os", "posixpath", "genericpath", "pathlib", "glob", "collectio
 # These look at a path that need not exist.
 NO_QUESTIONS = {"makedirs", "mkdir", "resolve", "realpath"}
 EVENTS = {"open", "os.listdir", "os.scandir", "glob.glob/2", "pathlib.Path.glob", "pathlib.Path.rglob", "os.walk"}
+EVENTS |= {"os.mkdir", "os.rename", "tempfile.mkdtemp", "tempfile.mkstemp"}
 stat = os.stat
 
 
@@ -32,6 +35,8 @@ class Asker(NamedTuple):
     frame: types.FrameType | None
     is_direct: bool
     is_in_glob: bool
+    # The innermost module of a library, or nothing.
+    library: str
 
 
 class Missed:
@@ -46,15 +51,36 @@ class Missed:
         self._questions = 0
         # The shared directories that a recursive search has not entered, because they are links.
         self._unsearched: list[str] = []
+        # The missing directories in which the calls have tried to make a file.
+        self._directories: set[str] = set()
+        self._outside = Outside(self._root, self._home)
+        # The paths that the first job has missed, and the time of its end.
+        self._first: tuple[list[str], float] | None = None
         self._watch()
 
-    def take(self, secrets: list[str]) -> dict[str, object]:
-        """The notes since the last time. A variable has the digest of the value that the calls have given it."""
+    def take(self, secrets: list[str], returned: set[str]) -> dict[str, object]:
+        """The notes of one job. A variable has the digest of the value that the calls have given it.
+
+        An import or a cache keeps a wrong value for later jobs. So those repeat the variables and the first paths.
+        """
+
+        def is_public(path: str) -> bool:
+            return not any(secret in path for secret in secrets)
+
         patterns = [self._for_client(it) for it, is_direct in self._patterns.items() if not was_made(it, is_direct)]
-        paths = sorted({it for it in patterns if not any(secret in it for secret in secrets)})
-        variables = {name: digest_of(os.environ.get(name)) for name in sorted(self._variables)}
-        notes: dict[str, object] = {"paths": paths, "variables": variables, "unsearched": self._unsearched}
-        self._variables, self._patterns, self._questions, self._unsearched = set(), {}, 0, []
+        directories = [self._for_client(escaped(it)) for it in self._directories if not os.path.isdir(it)]
+        paths = sorted(set(filter(is_public, patterns)))
+        notes: dict[str, object] = {
+            "paths": paths,
+            "directories": sorted(filter(is_public, directories)),
+            "variables": {name: digest_of(os.environ.get(name)) for name in sorted(self._variables)},
+            "unsearched": self._unsearched,
+            "outside": [it for it in self._outside.take(returned) if is_public(it[0])],
+        }
+        if self._first and self._first[0]:
+            notes["first_paths"], notes["first_secs_ago"] = self._first[0], time.monotonic() - self._first[1]
+        self._first = self._first or (paths, time.monotonic())
+        self._patterns, self._directories, self._questions, self._unsearched = {}, set(), 0, []
         return {name: it for name, it in notes.items() if it}
 
     def _watch(self) -> None:
@@ -101,6 +127,15 @@ class Missed:
         if event == "open":
             if not args[2] & os.O_CREAT and not os.access(args[0], os.F_OK):
                 self._on_path(escaped(args[0]))
+            elif args[2] & (os.O_WRONLY | os.O_RDWR):
+                self._on_write(args[0])
+        elif event == "os.mkdir":
+            if not os.access(args[0], os.F_OK):
+                self._on_write(args[0])
+        elif event == "os.rename":
+            self._on_write(args[1])
+        elif event.startswith("tempfile."):
+            self._outside.add_temporary(os.fsdecode(args[0]))
         elif event == "os.walk":
             if not args[3]:
                 self._on_search(args[0])
@@ -112,6 +147,20 @@ class Missed:
             if event.endswith("rglob") or str(args[1]).startswith("**"):
                 self._on_search(args[0])
             self._on_path(os.path.join(escaped(args[0]), "**" * event.endswith("rglob"), args[1]), is_glob=True)
+
+    def _on_write(self, given: Any) -> None:
+        path = os.path.abspath(os.fsdecode(given))
+        is_outside, has_directory = self._outside.is_new(path), os.access(os.path.dirname(path), os.F_OK)
+        if (has_directory and not is_outside) or not (asker := find_asker(skipped=set())):
+            return
+        # Dask passes its user's paths to fsspec.
+        is_named = asker.is_direct or asker.library.startswith("fsspec.")
+        is_named = is_named or any(is_below(escaped(path), text) for text in self._texts(asker))
+        if is_outside:
+            self._outside.add(path, is_named)
+        is_own = is_named or path.startswith(f"{self._root}/")
+        if is_own and not has_directory and len(self._directories) < NOTED_MAX:
+            self._directories.add(os.path.dirname(path))
 
     def _on_search(self, top: Any) -> None:
         if os.path.abspath(top) == self._root and find_asker():
@@ -182,20 +231,21 @@ def is_noting() -> bool:
     return frame.f_code is Missed._guarded.__code__
 
 
-def find_asker() -> Asker | None:
+def find_asker(skipped: set[str] = NO_QUESTIONS) -> Asker | None:
     """None if the question is no sign of a missing thing, as those of an import are."""
     frame: types.FrameType | None = sys._getframe()
-    is_direct, is_in_glob = True, False
+    library, is_in_glob = "", False
     while frame and not is_own_code(frame.f_code):
         module, function = str(frame.f_globals.get("__name__")), frame.f_code.co_name
         if module == f"{__package__}.calling":
-            return Asker(None, is_direct, is_in_glob)
-        if module.startswith(("importlib", "_frozen_importlib")) or function in NO_QUESTIONS:
+            return Asker(None, not library, is_in_glob, library)
+        if module.startswith(("importlib", "_frozen_importlib")) or function in skipped:
             return None
-        is_direct &= module in PLAIN_MODULES or module.partition(".")[0] in PLAIN_MODULES
+        if not library and module not in PLAIN_MODULES and module.partition(".")[0] not in PLAIN_MODULES:
+            library = module
         is_in_glob |= module == "glob" or (module.startswith("pathlib") and "glob" in function)
         frame = frame.f_back
-    return Asker(frame, is_direct and frame is not None, is_in_glob)
+    return Asker(frame, not library and frame is not None, is_in_glob, library)
 
 
 def escaped(path: Any) -> str:

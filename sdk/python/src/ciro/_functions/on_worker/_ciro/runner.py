@@ -2,8 +2,8 @@
 
 The result is two files in OUTPUTS. `.ciro-results` is a JSON list with `{"value": …}` or `{"error": …}` for each call.
 An object with the key "$" stands for a value that JSON does not have. The bytes of such values are in `.ciro-bytes`,
-in their order. `.ciro-files` has the directories of `writes=`, and the notes for the client's warnings. A result that
-is compared has no notes, and no time or path of this machine, so equal calls give equal bytes.
+in their order. `.ciro-files` has the directories of `writes=`, and the notes for the client's `notes.py`. A result that
+is compared has only few notes, and no time or path of this machine, so equal calls give equal bytes.
 """
 
 from __future__ import annotations
