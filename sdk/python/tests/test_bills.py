@@ -5,9 +5,11 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import running, until
+from run_user import User
 
 from ciro import ApiError, Client
 from ciro._amounts import Currency
+from ciro._runs import own_settings
 
 BID = 3_600_050
 # A run of 0 ms would be free.
@@ -156,7 +158,9 @@ class TestALabThatCountsInCents:
     @pytest.fixture(autouse=True)
     def paying(self, devnet, monkeypatch):
         budget = ["--credit", "100EUR", "--max-price", "5EUR"]
-        monkeypatch.setenv("CIRO_TOKEN", devnet.administer("token", "create", "--name", "ann", "--can", "submit", *budget))
+        monkeypatch.setenv(
+            "CIRO_TOKEN", devnet.administer("token", "create", "--name", "ann", "--can", "submit", *budget)
+        )
 
     @pytest.fixture
     def ciro(self, devnet, paying):
@@ -176,6 +180,12 @@ class TestALabThatCountsInCents:
         job.result()
         info = job.info()
         assert info["rounding"] == pytest.approx(1 - 10 * info["used_ms"] / 3_600_000, abs=0.002)
+
+    def test_a_run_refuses_an_amount_without_its_unit_in_an_option_and_in_a_file(self, devnet, tmp_path):
+        user = User(devnet, tmp_path)
+        assert "Write: --max-price 5EUR" in user.run("--max-price", "5", "true", code=125).stderr
+        user.write({own_settings.path_of(user.project): "max-price = 2.5"})
+        assert "Write: --max-price 2.5EUR" in user.run("true", code=125).stderr
 
     def test_a_risk_is_told_in_euros(self, ciro, caplog):
         list(ciro.map("sh", [SHORT] * 3, timeout_secs=86400).results())

@@ -123,7 +123,14 @@ def test_a_command_gets_paths_that_work_on_the_worker(root, capsys):
     assert not capsys.readouterr().err
     placed("cat", "/opt/new")
     assert "new does not come back" in capsys.readouterr().err
-    refused = [["a.py"], ["python a.py"], ["A=1"], ["cp", "../../x"]]
+    refused = [
+        ["a.py"],
+        ["python a.py"],
+        ["A=1"],
+        ["cp", "../../x"],
+        ["train", "--out", "/opt/new"],
+        ["train", "log_dir=/opt/new"],
+    ]
     for words in refused:
         with pytest.raises(CiroError):
             placed(*words)

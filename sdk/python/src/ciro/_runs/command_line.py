@@ -1,5 +1,6 @@
 """Makes the command of a run from the words that the user has typed, and refuses what could not work on a worker."""
 
+import itertools
 import os
 import re
 import shutil
@@ -12,6 +13,7 @@ from typing import NamedTuple
 
 from .._errors import CiroError
 from .own_view import BOTH_FIXES, Lab
+from .references import is_written
 from .screen import say
 from .selection import Data
 
@@ -114,7 +116,7 @@ def place(command: Command, root: Path, data: Sequence[Data], lab: Lab) -> Place
     if os.path.dirname(program) and (_is_own_program(program) or _PYTHON.fullmatch(os.path.basename(program))):
         program = program if _OF_SYSTEM.fullmatch(program) and not _is_own_program(program) else Path(program).name
     paths = _Paths(root, data, lab)
-    words = [paths.in_word(word) for word in [program.removesuffix(".exe"), *arguments]]
+    words = [paths.in_word(*pair) for pair in itertools.pairwise(["", program.removesuffix(".exe"), *arguments])]
     env = {name: paths.relative(value) for name, value in command.env.items()}
     # Such as in the line of `sh -c`, or in a list of paths.
     within = [path for text in [*words, *env.values()] for path in lab.paths_in(text)]
@@ -127,14 +129,14 @@ class _Paths:
         self.named: list[Path] = []
         self.temporary: list[str] = []
 
-    def in_word(self, word: str) -> str:
+    def in_word(self, previous: str, word: str) -> str:
         """The path is the whole word, or the value of an option such as --out=PATH."""
         option, equals, value = word.partition("=")
         if equals and not os.path.lexists(word):
-            return f"{option}={self.relative(value)}"
-        return self.relative(word)
+            return f"{option}={self.relative(value, option)}"
+        return self.relative(word, previous if previous.startswith("-") and "=" not in previous else "")
 
-    def relative(self, text: str) -> str:
+    def relative(self, text: str, option: str = "") -> str:
         if not text or "\n" in text or "\0" in text:
             return text
         path = Path(os.path.abspath(os.path.expanduser(text)))
@@ -149,7 +151,7 @@ class _Paths:
             for on_worker in (text, typed.as_posix(), path.as_posix()):
                 if self._lab.directory_of(on_worker):
                     return on_worker
-            self._check_outside(path, text, is_absolute)
+            self._check_outside(path, text, is_absolute, option)
             return text
         if exists := os.path.lexists(path):
             self.named.append(path)
@@ -159,7 +161,7 @@ class _Paths:
     def _from_here(self, path: Path, text: str) -> str:
         return Path(os.path.relpath(path, self._here)).as_posix() + "/" * text.endswith("/")
 
-    def _check_outside(self, path: Path, text: str, is_absolute: bool) -> None:
+    def _check_outside(self, path: Path, text: str, is_absolute: bool, option: str) -> None:
         if _OF_SYSTEM.fullmatch(text) or text.strip("./") == "":
             return
         for_results = "For results, name a path inside the project."
@@ -173,5 +175,8 @@ class _Paths:
         if self._lab.shows_only_system and _PLAIN_PATH.fullmatch(text):
             hint = f"If the command reads it, {BOTH_FIXES.format(path=text)} {for_results} If it is no path, use sh -c."
             raise CiroError("outside_project", f"no worker offers {text}, and a run cannot write there", hint)
+        if is_absolute and is_written(f" {option} "):
+            hint = f"{for_results} If it need not come back, use sh -c."
+            raise CiroError("outside_project", f"what {option} writes to {text} would not come back", hint)
         if is_absolute and any(map(os.path.isdir, list(path.parents)[:-1])):
             say(f"warning: what the command writes to {text} does not come back. {for_results}")

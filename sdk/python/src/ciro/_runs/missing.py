@@ -26,7 +26,7 @@ from .selection import Entry, Selection, name_of, shown
 _OUTPUTS = re.compile(
     r"(\w+[-_])?(runs?|logs?|checkpoints?|outputs?|results?)|(out|outputs?|results?|logs?|runs?)[-_]\w[\w.-]*"
     r"|out|artifacts|wandb|mlruns|mlartifacts|multirun|tensorboard|tb|experiments|work_dirs?|saved|figures|plots|te?mp"
-    r"|\.\w*cache|\.hydra|\.neptune|\.aim|.*\.egg-info",
+    r"|\.\w*cache|\.hydra|\.neptune|\.aim|.*\.egg-info|\.ipynb_checkpoints|\.idea|\.vscode",
     re.IGNORECASE,
 )
 _NO_INPUTS = (".log", ".pyc", ".example", ".sample", ".template", ".gitkeep", ".gitignore", ".DS_Store")

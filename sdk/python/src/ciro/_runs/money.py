@@ -1,5 +1,6 @@
 """What a client may spend on a run."""
 
+import re
 from typing import NamedTuple
 
 from .._amounts import Currency, currency_in, resolve_amount
@@ -37,15 +38,17 @@ class Funds(NamedTuple):
 
 
 async def funds_of(transport: Transport, is_prepaid: bool, max_price: str | None) -> Funds:
+    status = await transport.call("GET", "/status")
+    currency = currency_in(status)
+    has_unit = bool(status.get("unit")) and not status.get("currency")
+    number = (max_price or "").strip()
+    if (has_unit or currency.decimals) and re.fullmatch(r"[0-9]*\.?[0-9]+", number) and float(number):
+        raise CiroError("usage", "--max-price needs its currency", f"Write: --max-price {number}{currency.symbol}")
     try:
         limit = None if max_price is None else int(await resolve_amount(max_price, transport))
     except ValueError as error:
         raise CiroError("usage", f"--max-price: {error}") from None
-    status = await transport.call("GET", "/status")
-    has_unit = bool(status.get("unit")) and not status.get("currency")
-    funds = Funds(currency_in(status), limit, is_free=has_unit and not is_prepaid)
-    if limit and (has_unit or funds.currency.decimals) and str(max_price).strip().isdigit():
-        raise CiroError("usage", "--max-price needs its currency", f"Write: --max-price {limit}{funds.currency.symbol}")
+    funds = Funds(currency, limit, is_free=has_unit and not is_prepaid)
     if not is_prepaid:
         return funds
     balance = await transport.call("GET", "/balance")
