@@ -80,10 +80,14 @@ impl Applier<'_> {
             return self.set_place(offer, Place::Checkpoint);
         }
         self.set_place(offer, Place::Stored)?;
-        let saved_by = self.job(offer.job)?.spec.usable_checkpoints().next().map_or(0, |newest| newest.attempt);
+        let job = self.job(offer.job)?;
+        let saved_by = job.spec.usable_checkpoints().next().map_or(0, |newest| newest.attempt);
+        // The later attempts may have begun again, so they need not have its work.
+        let longest = job.longest_attempt_with_last_save();
         self.change_last_saves(offer.job, |saves| {
             let stored = saves.iter_mut().rev().filter(|save| save.place == Place::Stored);
-            let replaced = stored.skip(HELD_MAX).filter(|save| save.offer.attempt < saved_by);
+            let older = stored.skip(HELD_MAX).filter(|save| save.offer.attempt < saved_by);
+            let replaced = older.filter(|save| Some(save.offer.attempt) != longest);
             replaced.for_each(|save| save.place = Place::Gone(REPLACED.to_owned()));
         })
     }

@@ -18,7 +18,8 @@ use crate::{Digest, Job, JobId, JobSpec, Timestamp, WorkerId};
 /// Bounds the record of a job. A worker keeps a further one until its owner removes it.
 pub const LISTED_MAX: usize = 128;
 
-/// The stored last saves that a job holds beside its checkpoints. It holds older ones until a later attempt has saved.
+/// The stored last saves that a job holds beside its checkpoints. It holds older ones until a later attempt has saved,
+/// and that of its longest attempt until a later one has completed.
 pub(crate) const HELD_MAX: usize = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,6 +152,15 @@ impl Job {
     pub(crate) fn takes_as_checkpoint(&self, offer: &Offer) -> bool {
         let is_newest = offer.attempt == self.attempt && (self.state.is_final() || self.run(offer.attempt).is_some());
         offer.is_whole && is_newest
+    }
+
+    /// Of those whose last save is stored. After a kill of the worker, only the periodic saves tell an attempt's length.
+    pub(crate) fn longest_attempt_with_last_save(&self) -> Option<u32> {
+        let length_ms = |offer: &&Offer| {
+            let paid = self.paid_runs().iter().find(|paid| paid.run.attempt == offer.attempt);
+            offer.used_ms.max(paid.map_or(0, |paid| paid.used_ms))
+        };
+        self.spec.stored_last_saves().max_by_key(length_ms).map(|offer| offer.attempt)
     }
 
     /// Whether the job's own worker has delivered this archive as a save.

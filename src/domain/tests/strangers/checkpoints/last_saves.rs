@@ -144,19 +144,20 @@ fn a_resumed_run_that_crashes_after_its_start_keeps_its_checkpoint() {
 }
 
 #[test]
-fn an_old_last_save_goes_only_when_a_later_attempt_has_saved() {
+fn an_old_last_save_goes_only_when_a_later_attempt_has_saved_and_that_of_the_longest_attempt_stays() {
     let mut market = Market::with_confirmed_run();
     for attempt in 1..=5 {
         assert!(attempt == 1 || market.stores(21));
         if attempt == 5 {
             market.after(1, save(attempt, 3, 1, 30)).unwrap();
         }
-        market.deliver_last(&Offer { file: file(20 + attempt as u8), ..offer(attempt, 3, false) });
+        let used_ms = if attempt == 1 { 60_000 } else { 2_500 };
+        market.deliver_last(&Offer { file: file(20 + attempt as u8), used_ms, ..offer(attempt, 3, false) });
         market.must(failure(attempt, 3, "worker_stopping"));
         market.after(2_000, FileCommand::Expire { most: 1 }.into()).unwrap();
         market.start_on(3).unwrap();
     }
-    assert_eq!(Vec::from_iter(market.job(1).spec.stored_last_saves().map(|it| it.attempt)), [3, 4, 5]);
+    assert_eq!(Vec::from_iter(market.job(1).spec.stored_last_saves().map(|it| it.attempt)), [1, 3, 4, 5]);
 }
 
 #[test]
