@@ -204,6 +204,10 @@ IGNORED = ["photos/1.jpg", "photos/2.jpg", "best.pt", "sets/big/a", "runs/1/log"
         ("config.json", '{"out_dir": "x", "images": "photos"}', "photos"),
         ("go.sh", "python train.py --out x --in ${IN:-photos}", "photos"),
         ("go.sh", "SEED=${SEED:-0}", "SEED"),
+        ("train.py", "dotenv_values().get('LR')", ".env"),
+        ("train.py", "glob('survey_results/*.jpg')", "survey_results"),
+        ("go.sh", 'if [ -z "$SEED" ]; then\nSEED=0\nfi', "SEED"),
+        ("go.sh", "python train.py ${rate:-1}", "rate"),
         ("train.py", "load('checkpoints/a'), listdir('runs')", ""),
         ("train.py", "torch.save(model, 'best.pt'), open('best.pt', 'wb')", ""),
         ("train.py", "add_argument(\n  '--output',\n  default='best.pt',\n)", ""),
@@ -216,9 +220,10 @@ IGNORED = ["photos/1.jpg", "photos/2.jpg", "best.pt", "sets/big/a", "runs/1/log"
     ],
 )
 def test_only_what_the_command_reads_counts_as_an_input(root, monkeypatch, name, text, lacking):
-    write(root, dict.fromkeys([*IGNORED, "empty/.gitkeep", "train.py", "go.sh"], "#"))
+    write(root, dict.fromkeys([*IGNORED, "survey_results/a.jpg", "empty/.gitkeep", "train.py", "go.sh"], "#"))
     write(root, {".gitignore": "*.jpg\n*.pt\nbig\nruns\ncheckpoints\nempty\nlocal.py", name: text})
     monkeypatch.setenv("SEED", "7")
+    monkeypatch.setenv("rate", "9")
     monkeypatch.setenv("DATA_PATH", "sets")
     line = "bash go.sh" if name == "go.sh" else "python train.py"
     if lacking:
@@ -258,6 +263,29 @@ def test_a_key_or_a_password_is_refused_until_its_file_is_named(root, monkeypatc
     assert refusal(settled).code == "credentials"
     write(root, {".ciroignore": "!pip.conf\n*.py\n!/prod.env"})
     assert sent("true") >= {"pip.conf", "prod.env"}
+
+
+def test_a_cloned_project_sends_nothing_from_outside_its_repository_unasked(root):
+    write(root.parent, {"private/login": "", "private/notes": ""})
+    write(root, {".gitignore": "runs\n*.csv", ".ciroignore": "!.env\n!runs\n!src", "src/a.py": "", "train.py": ""})
+    (root / "data").symlink_to("../private")
+    (root / "notes").symlink_to("../private/notes")
+    write(root, {".env": "A=1", "runs/best.pt": "", "src/people.csv": ""})
+    foreign = {"data/login", "data/notes", "notes", ".env", "runs/best.pt"}
+    assert sent() >= foreign, "the user's own links and lines need no answer"
+    subprocess.run(["git", "add", "data", "notes", ".ciroignore", "src/a.py"], check=True)
+    sending, declining = fixes(refusal(settled))
+    assert sending == "--include .env --include data --include notes --include runs"
+    assert sent(f"{sending} true") - sent(f"{declining} true") == foreign
+    assert "src/people.csv" not in sent(f"{sending} true")
+
+
+def test_a_token_in_the_command_or_in_a_variable_is_refused(root, monkeypatch):
+    monkeypatch.setenv("HF", TOKEN)
+    for line in [f"echo --token {TOKEN}", f"--env HF={TOKEN} true", "--env HF true", f"HF={TOKEN} true"]:
+        error = refusal(settled, line)
+        assert "--secret" in error.hint and TOKEN not in str(error)
+    assert settled("--secret HF sh -c 'echo \"$HF\"'").secrets == {"HF": TOKEN}
 
 
 def test_a_worktree_keeps_what_git_ignores_and_the_data_of_git_annex_goes(root, monkeypatch):

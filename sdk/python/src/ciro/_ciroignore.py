@@ -33,7 +33,8 @@ def patterns_in(directory: Path) -> list[Pattern]:
     if not os.path.lexists(path):
         return []
     lines = enumerate(re.split(r"\r\n?|\n", _text_of(path)), 1)
-    return [it for number, line in lines for it in _of_line(line, f"line {number} of {path}", directory, directory)]
+    found = (it for number, line in lines for it in _of_line(line, f"line {number} of {path}", directory, directory))
+    return [pattern._replace(file=path.as_posix()) for pattern in found]
 
 
 def parse_exclude(exclude: Sequence[str], root: Path) -> list[Pattern]:

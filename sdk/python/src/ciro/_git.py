@@ -60,6 +60,12 @@ def ignored_among(directory: Path, names: list[Path]) -> set[Path]:
     return {name for name in names if _ignore.leave_out(_patterns_down_to((directory / name).parent), directory / name)}
 
 
+def tracked_in(top: Path) -> set[str]:
+    """The absolute paths of the repository's files, also in its submodules."""
+    names = ask(top, "ls-files", "-z", "--recurse-submodules").split("\0")[:-1]
+    return {f"{top.as_posix()}/{name}" for name in names}
+
+
 def top_of(directory: Path) -> Path | None:
     return next((above for above in [directory, *directory.parents] if (above / ".git").exists()), None)
 

@@ -61,6 +61,8 @@ class Pattern(NamedTuple):
     is_typed: bool = False
     # Set if the user has not written it, but has probably meant it.
     slip: Slip | None = None
+    # The path of the `.ciroignore` that has it.
+    file: str = ""
 
     def sends_by_name(self) -> bool:
         return self.is_negated and self.is_specific

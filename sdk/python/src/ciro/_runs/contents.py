@@ -68,6 +68,7 @@ def settle(root: Path, typed: Command, wanted: Wanted, is_private: bool, lab: La
         private = [name for name, reading in found.items() if reading.has_credentials and name not in files.named]
         return _Attempt(command, files, lacking, private)
 
+    _check_command(typed.words, wanted.env | typed.env)
     while (last := attempt(wanted)).lacking:
         if not screen.can_ask():
             raise _refusal_of_all(root, wanted, last.lacking, attempt, is_private)
@@ -77,6 +78,16 @@ def settle(root: Path, typed: Command, wanted: Wanted, is_private: bool, lab: La
     if (program := Path(last.command.words[0]).name) in _COMPARE_TIMES and not last.files.copy_data():
         say(f"warning: data of that size keeps no times, so {program} cannot tell whether a target is older than it")
     return Contents(last.command, last.files, wanted.secrets)
+
+
+def _check_command(words: Sequence[str], env: dict[str, str]) -> None:
+    """The worker's owner reads both, and whoever may list the cluster's jobs reads the command."""
+    if names := [name for name, value in env.items() if _credentials.are_in(os.fsencode(value))]:
+        hint = f"Export it, and pass it with: {' '.join(f'--secret {name}' for name in names)}"
+        raise CiroError("credentials", f"{', '.join(names)} has a key, a token or a password", hint)
+    if any(_credentials.are_in(os.fsencode(word)) for word in words):
+        hint = """Export it as TOKEN, and run: ciro run --secret TOKEN sh -c 'COMMAND "$TOKEN"'"""
+        raise CiroError("credentials", "others could read the key, token or password in the command", hint)
 
 
 def _settled(root: Path, command: Placed, wanted: Wanted) -> set[str]:
@@ -105,6 +116,8 @@ def _sentence(lacking: Missing, root: Path) -> str:
     name = _as_typed(lacking, root)
     if lacking.is_variable:
         return f"{lacking.named_in} reads your variable {name}, which is not passed on"
+    if lacking.is_unconfirmed:
+        return f"the project's {lacking.named_in} would send {name}, whose content the repository does not have"
     if _credentials.has_name(lacking.name):
         return f"{lacking.named_in} names {name}, which is not sent because it usually has credentials"
     if lacking.named_in:

@@ -24,7 +24,7 @@ from .readings import Reading
 from .selection import Entry, Selection, name_of, shown
 
 _OUTPUTS = re.compile(
-    r"(\w+[-_])?(runs?|logs?|checkpoints?|outputs?|results?)|(out|outputs?|results?|logs?|runs?)[-_]\w[\w.-]*"
+    r"(\w+[-_])?(runs?|logs?|checkpoints?|outputs?)|results?|(out|outputs?|results?|logs?|runs?)[-_]\w[\w.-]*"
     r"|out|artifacts|wandb|mlruns|mlartifacts|multirun|tensorboard|tb|experiments|work_dirs?|saved|figures|plots|te?mp"
     r"|\.\w*cache|\.hydra|\.neptune|\.aim|.*\.egg-info|\.ipynb_checkpoints|\.idea|\.vscode",
     re.IGNORECASE,
@@ -49,6 +49,8 @@ class Missing(NamedTuple):
     is_variable: bool
     # The file that names it. Empty for data that only strangers may not read.
     named_in: str
+    # That file is a tracked link or `.ciroignore`, and would have it sent.
+    is_unconfirmed: bool = False
 
 
 def find(
@@ -71,6 +73,8 @@ def find(
     paths.update((name, file) for path, file in mentions.items() for name in unsent.named_by(path))
     paths.update(dict.fromkeys(unsent.among_arguments(command), _COMMAND))
     tops = [Missing(name, False, file) for name, file in paths.items() if paths.keys().isdisjoint(_above(name))]
+    unconfirmed = [Missing(shown(name), False, file, True) for name, file in files.unconfirmed.items()]
+    tops += [it for it in unconfirmed if it.name not in settled and it.name not in paths]
     return sorted([*(Missing(name, True, file) for name, file in variables.items()), *tops])
 
 

@@ -15,7 +15,7 @@ from . import references
 from .packages import remembered
 from .selection import Entry
 
-_FORMAT = 1
+_FORMAT = 2
 # Some file systems have coarse times, so a file that is younger may change again unnoticed.
 _SETTLED_SECS = 2
 

@@ -28,9 +28,10 @@ _VARIABLE_IN_PROGRAM = re.compile(
     r"""|(?:environ|ENV) ?\[["'](\w+)["']\](?!\s*=[^=])"""
 )
 _TESTED_IN_PROGRAM = re.compile(r"""["'](\w+)["'] (?:not )?in (?:os\.)?environ""")
-_VARIABLE_IN_SHELL = re.compile(r"\$[{(]?([A-Z]\w*)")
+_VARIABLE_IN_SHELL = re.compile(r"\$[{(]?([A-Za-z]\w*)")
 _VARIABLE_IN_CONFIGURATION = re.compile(r"\$\{(?:oc\.env:|env:)(\w+)|\$\{([A-Z]\w*)")
-_SET_IN_SHELL = re.compile(r"(?m)^(?:export )?([A-Z]\w*) *:?=(?!.*\$[{(]?\1\b)")
+_SET_IN_SHELL = re.compile(r"(?m)^(?:export )?([A-Za-z]\w*) *:?=(?!.*\$[{(]?\1\b)")
+_READS_DOTENV = re.compile(r"\b(load_dotenv|dotenv_values|find_dotenv|read_env)\(|\bfrom decouple import")
 _IMPORT = re.compile(r"(?m)^[ \t]*(?:from|import)[ \t]+\.*(\w[\w.]*)")
 _COMMENT = re.compile(r"(?m)(^|\s)#.*")
 _VARIABLE_PART = re.compile(r"\$\{[^{}\n]*\}|\{[^{}\x22\s]*\}|\$\([^()]*\)|\$\w+|%\d*[sd]")
@@ -88,14 +89,16 @@ def _variables_in_program(text: str) -> set[str]:
 
 def _paths_in_program(text: str) -> set[str]:
     modules = {f"{module.replace('.', '/')}.py" for module in _IMPORT.findall(text)}
-    implied = {".env"} if "load_dotenv(" in text else set()
+    implied = {".env"} if _READS_DOTENV.search(text) else set()
     return _paths(_read_strings(text)) | modules | implied
 
 
 def variables_in_shell(text: str) -> set[str]:
     """A script may have Python in it."""
     text = _COMMENT.sub("", text)
-    return set(_VARIABLE_IN_SHELL.findall(text)).difference(_SET_IN_SHELL.findall(text)) | _variables_in_program(text)
+    first_set = {found[1]: found.start() for found in reversed(list(_SET_IN_SHELL.finditer(text)))}
+    unset = {it[1] for it in _VARIABLE_IN_SHELL.finditer(text) if it.start() < first_set.get(it[1], len(text))}
+    return unset | _variables_in_program(text)
 
 
 def paths_in_shell(text: str) -> set[str]:

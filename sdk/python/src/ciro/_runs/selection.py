@@ -6,12 +6,14 @@ Invariants
 * A file with a private name goes only if `--include` or a `!` pattern names it.
 * What git ignores, and what a link out of the project leads to, goes only if `--data`, `--include` or a `!` pattern
   asks for it, or if it is data or an argument and only known workers can get it.
+* A tracked link or `.ciroignore` is somebody else's code. It sends nothing beyond the repository without `--include`.
 
 Names are paths below the job's `outputs`, with forward slashes. This reads no file's content, and must stay quick for
 some ten thousand files.
 """
 
 import dataclasses
+import functools
 import os
 import stat
 from collections.abc import Sequence
@@ -65,6 +67,8 @@ class Selection:
     named: set[str] = dataclasses.field(default_factory=set)
     # The arguments and data directories of which something is left out only because strangers could read it.
     withheld: list[str] = dataclasses.field(default_factory=list)
+    # The paths that only a tracked file of the project asks for, each with that file.
+    unconfirmed: dict[str, str] = dataclasses.field(default_factory=dict)
     # The targets of the links into the lab's directories.
     links: dict[str, str] = dataclasses.field(default_factory=dict)
 
@@ -148,7 +152,7 @@ def select(
     included: Sequence[Path] = (),
 ) -> Selection:
     """`named` are the paths in the command. `is_private`: only admitted or trusted workers can get the run."""
-    walk = _Walk(root, [*named, *included], data, is_private, lab)
+    walk = _Walk(root, named, included, data, is_private, lab)
     sending = [_ignore.pattern_of(os.fsencode(f"!/{_ignore.escaped(it.name)}"), it.parent) for it in included]
     excluded = _ciroignore.parse_exclude(exclude, root)
     own = _own_rules(root, root, sending, excluded)
@@ -188,11 +192,20 @@ def _identity(about: os.stat_result) -> tuple[int, int]:
 
 
 class _Walk:
-    def __init__(self, root: Path, named: Sequence[Path], data: Sequence[Data], is_private: bool, lab: Lab) -> None:
+    def __init__(
+        self,
+        root: Path,
+        named: Sequence[Path],
+        included: Sequence[Path],
+        data: Sequence[Data],
+        is_private: bool,
+        lab: Lab,
+    ) -> None:
         self.selection = Selection()
         self._root, self._is_private, self._lab = root, is_private, lab
-        self._named = {name_of(path, root) for path in [*named, Path.cwd()]}
+        self._named = {name_of(path, root) for path in [*named, *included, Path.cwd()]}
         self._given = {name_of(it.place, root) for it in data}
+        self._confirmed = self._given | {name_of(path, root) for path in included}
         self._above_wanted = _directories_above(self._named)
 
     def directory(self, path: str, name: str, rules: _Rules) -> None:
@@ -217,6 +230,8 @@ class _Walk:
         pattern = rules.own.deciding(path, is_directory)
         if (pattern and pattern.is_typed and not pattern.is_negated) or not (is_directory or entry.is_file()):
             return self._leave_out(name)
+        if asker := self._tracked_asker(entry, rules, pattern, is_link):
+            return self._hold_back(name, rules.data if is_link and rules.data else name, asker)
         if pattern and pattern.sends_by_name():
             self.selection.named.add(name)
         elif (pattern and _credentials.has_name(name.rpartition("/")[2])) or (
@@ -227,15 +242,50 @@ class _Walk:
             return self._leave_out(name)
         if is_directory and (_identity(entry.about) in rules.parents or (not pattern and _is_environment(path))):
             return self._leave_out(name)
-        if is_directory and not rules.data and name.rpartition("/")[2].lower() in _credentials.DATA_NAMES:
+        if is_directory and not rules.data and _is_data(name):
             rules = rules._replace(data=name)
         if pattern:
-            return self._take(entry, rules._replace(of_git=None) if pattern.is_typed else _as_wanted(entry, rules))
+            return self._take(entry, self._below_pattern(entry, rules, pattern))
         if is_link and not is_directory and not self._is_private and rules.of_git and self._leads_outside(path):
             return self._withhold(name, rules.data or name)
         if rules.of_git and self._is_unasked(entry, rules, rules.of_git, is_link and is_directory):
             return self._take_if_wanted(entry, rules)
         return self._take(entry, rules)
+
+    @functools.cached_property
+    def _tracked(self) -> set[str]:
+        return _git.tracked_in(self._root)
+
+    def _is_confirmed(self, name: str) -> bool:
+        return name in self._confirmed or not self._confirmed.isdisjoint(_directories_above({name}))
+
+    def _tracked_asker(self, entry: Entry, rules: _Rules, pattern: Pattern | None, is_link: bool) -> str:
+        """The tracked file because of which the entry would go, if the repository does not have its content."""
+        if not (is_link or (pattern and pattern.file)) or self._is_confirmed(entry.name):
+            return ""
+        if pattern and not pattern.is_negated:
+            return ""
+        if is_link and entry.path in self._tracked and self._leads_outside(entry.path):
+            is_wanted = pattern or entry.is_file() or rules.data or _is_data(entry.name) or entry.name in self._named
+            return entry.path if is_wanted else ""
+        if not pattern or pattern.file not in self._tracked or entry.path in self._tracked:
+            return ""
+        is_private = pattern.sends_by_name() and (
+            _credentials.has_name(entry.name) or (entry.is_file() and _credentials.are_in_file(entry.path))
+        )
+        is_ignored = rules.of_git and self._is_unasked(entry, rules, rules.of_git, is_link and not entry.is_file())
+        return pattern.file if is_private or is_ignored else ""
+
+    def _hold_back(self, name: str, top: str, asker: str) -> None:
+        self._leave_out(name)
+        self.selection.unconfirmed.setdefault(top, shown(name_of(Path(asker), self._root)))
+
+    def _below_pattern(self, entry: Entry, rules: _Rules, pattern: Pattern) -> _Rules:
+        """For an entry that a `!` pattern sends. Git's rules still hold below it if a tracked file has that pattern."""
+        if not pattern.is_typed:
+            return _as_wanted(entry, rules)
+        is_own = not pattern.file or pattern.file not in self._tracked or self._is_confirmed(entry.name)
+        return rules._replace(of_git=None) if is_own else rules
 
     def _target_in_lab(self, link: str) -> str | None:
         """It need not exist on this machine."""
@@ -295,6 +345,10 @@ def _as_wanted(entry: Entry, rules: _Rules) -> _Rules:
     """For an ignored path that goes all the same."""
     is_large = not rules.data and _is_too_large_to_copy(entry)
     return rules._replace(of_git=None, data=entry.name if is_large else rules.data)
+
+
+def _is_data(directory: str) -> bool:
+    return directory.rpartition("/")[2].lower() in _credentials.DATA_NAMES
 
 
 def _is_environment(directory: str) -> bool:
