@@ -81,7 +81,7 @@ added_servers_take_over() {
       as_person "$server" "$(lab_guide 'With the package' 'sh server' operations/members | sed "s/LINE/$line/")" || return
   done
   within 120 'three voters' shows server.example 'cluster list' '[.members[] | select(.voter)] | length == 3' &&
-    as_person server.example 'sudo ciro-coordinator --local invite kim 2>&1 >/dev/null' >"$SITE/said" && ! grep 'cannot reach' "$SITE/said" &&
+    as_person server.example 'sudo ciro-coordinator --local invite kim --same-person 2>&1 >/dev/null' >"$SITE/said" && ! grep 'cannot reach' "$SITE/said" &&
     within 60 'Python learns the members at its usual work' knows_three_servers pc-1 'python3 where.py' &&
     within 60 'the command line does' knows_three_servers pc-2 "$(lab_guide 'Run something')" || return
   ip -n "$HUB-server.example" link set eth0 down && shut_down server.example || return

@@ -376,6 +376,8 @@ mod tests {
     fn production_warns_without_a_limit_on_spending() {
         let mut config = Config::defaults(Environment::Production);
         config.blockchain.enabled = true;
+        assert!(warnings(&config).concat().contains("max_spend_per_hour is empty: every client"));
+        config.blockchain.accept_contract_jobs = true;
         assert!(warnings(&config).concat().contains("max_spend_per_hour is empty: anybody who submits"));
         config.blockchain.max_spend_per_hour = "1".parse().ok();
         assert_eq!(warnings(&config), [""; 0]);

@@ -146,6 +146,9 @@ async fn a_backup_with_files_restores_them_but_no_secret() {
     let job = json!({"type": "nobody", "payload": "", "secrets": {"TOKEN": "hunter2-of-a-waiting-job"}});
     let id = cluster.client.accepted(0, "secret", &job).await.body["id"].as_str().unwrap().to_owned();
     let backup = cluster.file("backup", b"");
+    let notes = cluster.file("notes", b"precious");
+    assert!(cluster.cli_fails(1, &["cluster", "backup", &notes]).contains("is no backup"));
+    cluster.cli(1, &["cluster", "backup", "--without-files", &backup]);
     let shown = cluster.cli(1, &["cluster", "backup", &backup, "--json"]);
     let included = json!({"included": {"files": 2, "bytes": 3 * BLOCK + 5}, "lacking": {"files": 0, "bytes": 0}});
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["files"], included);

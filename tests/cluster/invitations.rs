@@ -141,8 +141,10 @@ async fn an_invited_owner_of_a_closed_cluster_starts_with_the_prices_of_the_othe
     until(secs(60), "a later owner sees the price of the first", async || {
         tries += 1;
         let (ben, line) = (Person::new(), cluster.invite_person(&[&format!("ben{tries}"), "--free"]));
-        let joined = said(&mut ben.owner(&["join", &line, "--run", "sha256", "--yes"]), 0);
-        joined.contains("Other workers ask 2.00 EUR").then_some(())
+        let joined = ben.owner(&["join", &line, "--run", "sha256", "--yes"]).output().unwrap();
+        let told = String::from_utf8_lossy(&joined.stderr);
+        assert!(joined.status.success() || told.contains("no other worker's price is known"), "{told}");
+        told.contains("Other workers ask 2.00 EUR").then(|| assert!(joined.status.success(), "{told}"))
     })
     .await;
 }
@@ -157,7 +159,8 @@ async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_wor
     assert_refused(&mut join(&["--per-cpu-hour", "2"]), 2, "write 2EUR");
     assert_refused(&mut join(&["--per-gpu-hour", "2EUR"]), 2, "--per-cpu-hour: a price for GPUs needs one for CPUs");
     assert!(ana.has_no_worker_and_no_login());
-    said(&mut join(&["--per-cpu-hour", "2EUR"]), 0);
+    assert_refused(&mut join(&[]), 2, "--per-cpu-hour: no other worker's price is known");
+    said(&mut join(&["--per-cpu-hour", "2EUR", "--hours", "mon-sun"]), 0);
 
     let config = ana.home.path().join(".config/ciro/worker.toml");
     let written = fs::read_to_string(&config).unwrap();
@@ -171,7 +174,9 @@ async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_wor
     fs::write(&config, written.replace("2 EUR", "3 EUR")).unwrap();
     assert!(said(&mut ana.owner(&["reload"]), 0).contains("Prices: 3 EUR per CPU hour"));
 
-    let replaced = said(&mut join(&["-c", "other.toml", "--overwrite"]), 0);
+    said(&mut join(&["--overwrite", "--per-cpu-hour", "3EUR"]), 0);
+    assert!(fs::read_to_string(&config).unwrap().contains("mon-sun"), "the owner's hours stay");
+    let replaced = said(&mut join(&["-c", "other.toml", "--overwrite", "--per-cpu-hour", "0"]), 0);
     assert!(replaced.contains("replaces the running worker and its prices: 3 EUR"), "{replaced}");
     said(&mut ana.owner(&["stop"]), 0);
     assert_refused(&mut join(&["-c", "third.toml"]), 2, "belongs to the worker of");
@@ -208,9 +213,10 @@ async fn a_client_learns_the_limits_and_prices_of_a_worker_as_soon_as_it_has_joi
 async fn one_line_gives_a_worker_and_a_login_that_outlive_the_inviting_node_until_it_is_revoked() {
     let mut cluster = Cluster::closed(3).await;
     let names_all = |line: &String| line.parse::<Invitation>().unwrap().nodes.len() == 3;
-    let line =
-        until(secs(30), "a line with all nodes", async || Some(cluster.invite_person(&["ben"])).filter(names_all))
-            .await;
+    let line = until(secs(30), "a line with all nodes", async || {
+        Some(cluster.invite_person(&["ben", "--same-person"])).filter(names_all)
+    })
+    .await;
     let (ben, eve) = (Person::new(), Person::new());
     let joined = said(&mut ben.owner(&["join", &line, "--run", "sha256"]), 0);
     assert!(joined.contains("sha256: works") && joined.contains("CPUs to offer"), "{joined}");

@@ -67,7 +67,8 @@ async fn a_budget_binds_every_token_of_a_person_and_one_command_ends_them_all() 
     cluster.expect("invite ben --credit 1EUR", 4, "--max-price");
     cluster.expect("invite ben --credit 1.000EUR --max-price 0.25EUR", 2, "ambiguous");
     let line = cluster.expect("invite ben --credit 1EUR --max-price 0.25EUR", 0, "ciro_j_");
-    let unused = cluster.expect("invite ben --credit 1EUR", 0, "none is added");
+    cluster.expect("invite ben --credit 1EUR", 2, "the name ben is taken");
+    let unused = cluster.expect("invite ben --same-person --credit 1EUR", 0, "none is added");
     let tokens = [cluster.token_of(&line).await, cluster.create_token(0, "ben", "submit")];
     for number in 0..5 {
         assert_eq!(cluster.submit_with(&tokens[number % 2], &number.to_string()).await, 201);
@@ -102,7 +103,7 @@ async fn people_compute_at_no_cost_only_on_request_and_work_that_a_removal_ends_
     cluster.log_in().await;
     assert!(!cluster.expect("invite ada", 0, "ciro_j_").contains("no balance"));
     cluster.expect("balance unit EUR", 0, "\n  ada\n");
-    for line in ["invite olga", "token create --name olga --can submit", "invite ada --client-only"] {
+    for line in ["invite olga", "token create --name olga --can submit", "invite ada --same-person"] {
         cluster.expect(line, 2, "--credit 20EUR --max-price 10EUR, or --free");
         cluster.expect(&format!("{line} --free"), 0, "ciro_");
     }
@@ -119,17 +120,21 @@ async fn people_compute_at_no_cost_only_on_request_and_work_that_a_removal_ends_
     cluster.add_worker_with(&format!("{}[network]\ninvitation = '{secret}'\n", config(0, "sleep 600")));
     assert_eq!(cluster.submit_with(&cluster.free_token("ben"), "one").await, 201);
     let worker = cluster.until_jobs("running", 1).await[0]["worker_id"].as_str().unwrap().to_owned();
-    cluster.expect(&format!("worker dismiss {worker}"), 0, "jobs lose their work");
+    cluster.expect(&format!("worker dismiss {worker}"), 2, "add --yes");
+    cluster.expect(&format!("worker dismiss {worker} --yes"), 0, "jobs lose their work");
     cluster.expect(&format!("worker admit {worker}"), 0, "");
     cluster.until_jobs("running", 1).await;
-    cluster.expect("uninvite otto", 0, "jobs lose their work");
+    cluster.expect("uninvite otto", 2, "add --yes");
+    cluster.expect("uninvite otto --yes", 0, "jobs lose their work");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_token_that_ignores_a_balance_is_named_and_a_set_balance_ends_at_its_amount() {
     let (cluster, _) = Cluster::in_euros(400, "sleep 600").await;
     let token = cluster.free_token("ben");
-    for line in ["balance credit ben 10EUR", "token create --name ben --can submit --free", "invite ben --free"] {
+    for line in
+        ["balance credit ben 10EUR", "token create --name ben --can submit --free", "invite ben --same-person --free"]
+    {
         cluster.expect(line, 0, "balance bind ben");
     }
     cluster.expect("balance bind ben", 4, "--max-price");

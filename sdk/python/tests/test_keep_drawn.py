@@ -126,7 +126,11 @@ class Run:
         for save in job.get("last_saves", []):
             # A run that fails again and again holds a few last saves, among them that of its longest attempt.
             is_replaced = save["place"] == "gone" and "later attempts have taken its place" in save["detail"]
-            if save["attempt"] < job["attempt"] and not is_replaced and (ledger := ledgers.of(self.plan, save["attempt"])):
+            if (
+                save["attempt"] < job["attempt"]
+                and not is_replaced
+                and (ledger := ledgers.of(self.plan, save["attempt"]))
+            ):
                 self.check_files(save["attempt"], ledger, ("", f"ciro-attempt-{save['attempt']}"))
         seconds = time_of(job["finished_at"]) - time_of(job["submitted_at"])
         assert int(job["owed"] or 0) <= PRICE_PER_SECOND * seconds + job["attempt"], f"{self.name} pays a second twice"

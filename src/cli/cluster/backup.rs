@@ -1,6 +1,6 @@
 //! `cluster backup` and `cluster inspect`: writes the complete state to a file, or checks such a file.
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Read as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const FREE_MIN_BYTES: u64 = 1 << 30;
 
 #[derive(Debug, clap::Args)]
 pub struct TakeArgs {
-    /// The file to write. It gets this name only after it is complete, checked and synced; - is standard output
+    /// The file to write, or an older backup to replace. It gets this name only after it is complete, checked and synced; - is standard output
     file: PathBuf,
     /// stale: the node's current state; linearizable: including every write that was acknowledged before
     #[arg(long, value_name = "HOW", default_value = "linearizable", value_parser = ["stale", "linearizable"])]
@@ -53,6 +53,7 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
     if args.file == Path::new("-") && std::io::stdout().is_terminal() {
         return Err(Failure::usage("a backup is not text").hint("name a file, or redirect standard output"));
     }
+    ensure_replaceable(&args.file)?;
     let file = BackupFile::to_write(&args.file);
     fetch(&client, args, file.path()).await?;
     let backup = open(&file)?;
@@ -68,6 +69,20 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
         return Ok(());
     }
     show(&backup, remote)
+}
+
+/// An older backup may be replaced, since the new one is checked first. So may an empty file.
+fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
+    if is_stream(path) || !path.is_file() {
+        return Ok(());
+    }
+    let mut start = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(format::MAGIC.len() as u64).read_to_end(&mut start));
+    read.map_err(|error| cannot("read", path, &error))?;
+    if start.is_empty() || start == format::MAGIC {
+        return Ok(());
+    }
+    Err(Failure::usage(format!("{} exists, and is no backup", path.display())).hint("name another file"))
 }
 
 async fn fetch(client: &Client, args: &TakeArgs, part: &Path) -> Result<(), Failure> {

@@ -107,7 +107,7 @@ pub async fn change_all(client: &Client, path: &str, args: &BulkArgs, remote: &R
         return Err(Failure::new(Kind::Refused, "no filter is given").hint("for all jobs, add --state all"));
     }
     let Total { matched, changed, refusal } =
-        change_each(client, args.filters.on(Call::post(path)).query("dry_run", args.dry_run)).await?;
+        change_each(client, args.filters.on(Call::post(path)), args.dry_run).await?;
     let counts = json!({"matched": matched, "changed": changed});
     if remote.json { output::json(&counts) } else { output::thing(&counts) }?;
     refusal.map_or(Ok(()), |reason| Err(Failure::new(Kind::Refused, format!("some jobs were not changed: {reason}"))))
@@ -121,8 +121,8 @@ pub(crate) struct Total {
 }
 
 /// Repeats a call that changes many jobs, until it has reached the last one.
-pub(crate) async fn change_each(client: &Client, call: Call) -> Result<Total, Failure> {
-    let first = call.idempotent().query("consistency", "linearizable");
+pub(crate) async fn change_each(client: &Client, call: Call, is_dry_run: bool) -> Result<Total, Failure> {
+    let first = call.idempotent().query("consistency", "linearizable").query("dry_run", is_dry_run);
     let (mut call, mut matched, mut changed, mut refusal) = (first.clone(), None, 0, None);
     let bar = output::progress(0, "changing");
     loop {

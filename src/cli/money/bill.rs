@@ -25,6 +25,7 @@ pub(crate) struct Bill {
     owed_for_checks: Price,
     unfinished_jobs: usize,
     /// Of all jobs, those that no balance pays for.
+    #[serde(skip_serializing_if = "is_zero")]
     free_jobs: usize,
     /// The bids of the unfinished jobs that have a worker.
     awarded: Price,
@@ -77,6 +78,10 @@ impl Bill {
         }
         text
     }
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 pub(crate) fn is_free(job: &JobBody) -> bool {

@@ -39,14 +39,17 @@ impl Args {
     /// `None` if the new jobs need no terms of their own, because they are free or their client is bound to its balance.
     /// `must_choose`: the jobs may be free only on request.
     pub async fn decide(&self, name: &str, must_choose: bool, nodes: &Client) -> Result<Option<Budget>, Failure> {
-        let money = Money::of_prices(nodes).await?;
-        let credit = self.credit.as_ref().map(|amount| amount.resolve("--credit", &money)).transpose()?;
-        let max_price = self.max_price.as_ref().map(|amount| amount.resolve("--max-price", &money)).transpose()?;
-        let must_choose = must_choose && money.is_unit;
-        let is_asked_for = self.prepaid || credit.is_some();
-        if !is_asked_for && !must_choose && !self.free && max_price.is_none() {
+        let has_options = self.prepaid || self.free || self.credit.is_some() || self.max_price.is_some();
+        if !has_options && !must_choose {
             return Ok(None);
         }
+        let money = Money::of_prices(nodes).await?;
+        if !has_options && !money.is_unit {
+            return Ok(None);
+        }
+        let credit = self.credit.as_ref().map(|amount| amount.resolve("--credit", &money)).transpose()?;
+        let max_price = self.max_price.as_ref().map(|amount| amount.resolve("--max-price", &money)).transpose()?;
+        let is_asked_for = self.prepaid || credit.is_some();
         let balance = balance_of(name, nodes).await?;
         let is_bound = balance["bound"] == true;
         let has_had_credit = balance["credited"].as_str().is_some_and(|amount| amount != "0");

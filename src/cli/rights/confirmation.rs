@@ -8,7 +8,7 @@ use crate::connection::client::{Client, fresh};
 use crate::error::{Failure, printable};
 use crate::terminal::output::{is_answered_yes, say};
 
-/// Warns if one of these workers runs a job now. A person at a terminal is asked too, but a script is not.
+/// Fails if one of these workers runs a job now, unless that is confirmed, by the option or on a terminal.
 pub(super) async fn confirm_dismissal(client: &Client, workers: &[&str], is_confirmed: bool) -> Result<(), Failure> {
     let mut busy = vec![];
     for worker in workers {
@@ -21,10 +21,14 @@ pub(super) async fn confirm_dismissal(client: &Client, workers: &[&str], is_conf
     if busy.is_empty() {
         return Ok(());
     }
-    say(&format!("warning: jobs lose their work since their last save, because they run on {}", busy.join(", ")));
-    if is_confirmed || !std::io::stdin().is_terminal() || is_answered_yes("Type yes to end them now: ")? {
+    let loss = format!("jobs lose their work since their last save, because they run on {}", busy.join(", "));
+    if is_confirmed {
+        say(&format!("warning: {loss}"));
         return Ok(());
     }
-    Err(Failure::usage("the answer was not yes. Nothing was changed")
-        .hint("run `worker drain ID`, and repeat this command when the worker's jobs have ended"))
+    if std::io::stdin().is_terminal() && is_answered_yes(&format!("{loss}\nType yes to end them now: "))? {
+        return Ok(());
+    }
+    Err(Failure::usage(format!("{loss}. Nothing was changed"))
+        .hint("add --yes, or run `worker drain ID`, and repeat this command when the worker's jobs have ended"))
 }

@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::Path;
 
 use ciro_base::{operator_files, text_input};
+use ciro_bodies::access::TicketList;
 use ciro_bodies::job::JobList;
 use ciro_domain::access::Invitation;
 use serde_json::{Value, json};
@@ -26,7 +27,7 @@ const COLUMNS: &[(&str, &str)] =
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The person, and the client of that person's jobs. Repeat the command for each further machine
+    /// The person, and the client of that person's jobs. For a further machine, repeat it with --worker-only
     #[arg(required_unless_present = "list")]
     name: Option<String>,
     /// Only admit a worker
@@ -40,7 +41,7 @@ pub struct Args {
     trusted: bool,
     #[command(flatten)]
     budget: super::budget::Args,
-    /// The name has had jobs, and this is their owner. The line's token can read them, and their results and files
+    /// This person already has that name. The line's token shares the name's balance, jobs, results and files
     #[arg(long)]
     same_person: bool,
     /// How long the line can be used: a number and s, m, h or d
@@ -90,14 +91,20 @@ pub async fn invite(args: &Args, remote: &Remote) -> Result<(), Failure> {
 
 /// Another person of that name would get the first one's results.
 async fn ensure_same_person(args: &Args, name: &str, client: &Client) -> Result<(), Failure> {
-    if args.same_person || !has_had_jobs(name, client).await? {
+    if args.same_person || !(has_token(name, client).await? || has_had_jobs(name, client).await?) {
         return Ok(());
     }
-    let finding =
-        format!("{name} has had jobs, and whoever uses this line could read them, and their results and files");
+    let finding = format!("the name {name} is taken, and this line would share its balance, its jobs and their files");
     Err(Failure::usage(finding).hint(
         "for that same person, add --same-person, or --worker-only for a further PC. Otherwise choose another name",
     ))
+}
+
+/// An unused line counts too.
+async fn has_token(name: &str, client: &Client) -> Result<bool, Failure> {
+    let lines = client.read::<TicketList>(&fresh("/invitations")).await?.body.invitations;
+    let is_invited = lines.iter().any(|line| line.name == name && line.role == "client" && line.state == "open");
+    Ok(is_invited || super::token::tokens(client).await?.iter().any(|token| token.client == name))
 }
 
 async fn has_had_jobs(name: &str, client: &Client) -> Result<bool, Failure> {

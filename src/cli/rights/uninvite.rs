@@ -81,7 +81,7 @@ pub async fn run(args: &Args, remote: &Remote) -> Result<(), Failure> {
 /// They would go on spending the balance. It fails if the caller has just revoked its own token.
 async fn cancel_waiting_jobs(client: &Client, name: &str) {
     let call = Call::post("/jobs/cancel").query("client", name).query("state", "pending");
-    let done = match change_each(client, call).await {
+    let done = match change_each(client, call, false).await {
         Ok(total) => format!("Cancelled: {}. Running jobs continue", output::counted(total.changed, "waiting job")),
         Err(failure) => format!("warning: no waiting job was cancelled: {}. All jobs continue", failure.message),
     };

@@ -165,11 +165,11 @@ fn tokens_become_required_only_if_every_node_knows_an_administrators() {
 fn commands_about_access_send_the_right_requests() {
     let cases = [
         (
-            "token create --name ci --can submit,read --charge 0x1,0x2 --expires 90d --rate 5",
+            "token create --name ci --can spend,read --charge 0x1,0x2 --expires 90d --rate 5",
             "POST /tokens",
             json!({
-                "name": "ci", "rights": ["submit", "read"], "client": null, "accounts": ["0x1", "0x2"], "rate": 5,
-                "ttl_secs": 7_776_000, "only_trusted": false, "prepaid": false,
+                "name": "ci", "rights": ["spend", "read"], "client": null, "accounts": ["0x1", "0x2"], "rate": 5,
+                "ttl_secs": 7_776_000, "only_trusted": false, "prepaid": false, "max_price": null,
             }),
         ),
         ("token rotate a/b", "POST /tokens/a%2Fb/rotate", json!({ "grace_secs": 86_400 })),

@@ -35,6 +35,12 @@ fn own_config_in(args: &Args, data_dir: &Path) -> Option<PathBuf> {
     (named == data_dir).then_some(own)
 }
 
+/// The owner's hours in the configuration that is replaced, as an answer. A new one must not open the machine at other times.
+pub(super) fn hours_in(config: &Path) -> String {
+    let old = ciro_worker::config::Layered::read(Some(config), [], vec![]).map(|old| old.file.worker.hours);
+    old.ok().filter(|hours| !hours.is_empty()).map_or_else(|| "always".to_owned(), |hours| hours.join(", "))
+}
+
 fn warn(data_dir: &Path) {
     let Ok(Some(status)) = control::send(data_dir, Order::Status) else { return };
     say(&format!("warning: this replaces the running worker and its prices: {}", printable(&status.prices)));

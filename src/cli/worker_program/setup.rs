@@ -40,6 +40,8 @@ const OVERWRITE: &str = "edit it, or set --overwrite, which keeps none of its pr
 const NEEDS_CPU_PRICE: &str =
     "a price for GPUs needs one for CPUs, or jobs without a GPU use this PC for free. Name one, or 0 to allow that";
 
+const NO_KNOWN_PRICE: &str = "no other worker's price is known. Name yours, with the unit, or 0 to work for free";
+
 const DOUBT: &str = "This address is shorter than usual. Does the account exist?";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -112,7 +114,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     ask_name(&mut interview, flags)?;
     let needs_no_account = market.is_unit && std::io::stdin().is_terminal();
     interview.skipping(skips_money || needs_no_account, |interview| ask_payment(interview, flags, &market))?;
-    let has_gpus = ask_share(&mut interview, flags)?;
+    let has_gpus = ask_share(&mut interview, flags, &replacement::hours_in(&config))?;
     interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus, purpose))?;
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
     let runs_client_code = engine.is_some() || flags.run_here;
@@ -289,7 +291,7 @@ fn ask_payment(interview: &mut Interview, flags: &Setup, market: &Market) -> Res
 }
 
 /// Returns whether GPUs are offered, now or when they work again.
-fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<bool, Failure> {
+fn ask_share(interview: &mut Interview, flags: &Setup, usual_hours: &str) -> Result<bool, Failure> {
     let Settings { capabilities: has, gpus, .. } = interview.draft.check().map_err(Failure::usage)?;
     say(&format!("This machine has {} and {} MiB of memory.", counted(has.cpu_cores, "CPU"), has.ram_mb));
     gpus.problems().iter().for_each(|problem| say(&format!("warning: {}", printable(problem))));
@@ -322,7 +324,7 @@ fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<bool, Failure> 
     interview.ask(
         "Hours, such as mon-fri 18:00-08:00, sat-sun",
         ("--hours", &flags.hours),
-        "always",
+        usual_hours,
         |draft, answer| {
             draft.set("worker", "hours", if answer == "always" { vec![] } else { list(answer) });
             Ok(offered)
@@ -357,17 +359,23 @@ fn ask_prices(
     }
     let others = market.hourly_prices;
     let per_gpu_hour = flags.per_gpu_hour.clone().or_else(|| (!has_gpus).then(|| "0".to_owned()));
-    let flag = ("--per-gpu-hour", &per_gpu_hour);
-    let per_gpu = ask_price(interview, "Price per GPU hour", flag, "per_gpu_hour", Ok(others.per_gpu), market)?;
     // Scripts pipe the answers of `setup`, and rely on its defaults.
-    let has_default = per_gpu.0 == 0 || others.per_cpu.0 > 0 || purpose == Purpose::Setup;
-    let usual = if has_default { Ok(others.per_cpu) } else { Err(NEEDS_CPU_PRICE) };
+    let is_join = purpose != Purpose::Setup;
+    let must_choose = is_join && market.is_unit && flags.price.is_none();
+    let usual = if must_choose && others.per_gpu.0 == 0 { Err(NO_KNOWN_PRICE) } else { Ok(others.per_gpu) };
+    let flag = ("--per-gpu-hour", &per_gpu_hour);
+    let per_gpu = ask_price(interview, "Price per GPU hour", flag, "per_gpu_hour", usual, market)?;
+    let usual = match others.per_cpu {
+        Price(0) if is_join && per_gpu.0 > 0 => Err(NEEDS_CPU_PRICE),
+        Price(0) if must_choose => Err(NO_KNOWN_PRICE),
+        known => Ok(known),
+    };
     let flag = ("--per-cpu-hour", &flags.per_cpu_hour);
     let per_cpu = ask_price(interview, "Price per CPU hour", flag, "per_cpu_hour", usual, market)?;
     let flag = ("--per-memory-gb-hour", &flags.per_memory_gb_hour);
     ask_price(interview, "Price per GB hour of memory", flag, "per_memory_gb_hour", Ok(others.per_memory_gb), market)?;
     // Without a price for the CPU, the defaults would make jobs free. But a job's bill is no price for hours of a GPU.
-    let needs_price = per_cpu.0 == 0 && !has_gpus && others.per_gpu.0 == 0;
+    let needs_price = per_cpu.0 == 0 && !has_gpus && others.per_gpu.0 == 0 && !must_choose;
     let going = market.going_prices.values().copied().filter(|price| price.0 > 0 && needs_price).min();
     ask_price(
         interview,

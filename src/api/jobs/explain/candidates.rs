@@ -115,7 +115,8 @@ impl Candidates {
 }
 
 fn describe(UnmetRequirement { requirement, wanted, offered }: &UnmetRequirement) -> String {
-    format!("for {} the job wants {wanted}, and the nearest match offers {offered:.200}", requirement.as_str())
+    let remedy = if wanted == "a trusted worker" { ". An administrator can run `worker trust ID`" } else { "" };
+    format!("for {} the job wants {wanted}, and the nearest match offers {offered:.200}{remedy}", requirement.as_str())
 }
 
 /// Names a resource of which no worker of the job's type has enough.
