@@ -28,7 +28,7 @@ const LONG_HOLD: Duration = Duration::from_millis(500);
 
 /// The ends of the names of fields that differ between two plays: log indexes, durations, totals of the cluster, and the
 /// addresses that a node has heard of.
-const VARYING: [&str; 7] = ["index", "revision", "_ms", "position", "tokens", "urls", "multiaddrs"];
+const VARYING: [&str; 8] = ["index", "revision", "_ms", "position", "tokens", "free_clients", "urls", "multiaddrs"];
 
 const RUNNER: &str = "[jobs.noop]\nbuiltin = 'noop'\n\n[jobs.fail]\ncommand = ['false']\n";
 
