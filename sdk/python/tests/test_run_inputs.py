@@ -280,6 +280,13 @@ def test_a_cloned_project_sends_nothing_from_outside_its_repository_unasked(root
     assert "src/people.csv" not in sent(f"{sending} true")
 
 
+def test_a_path_that_would_go_in_spite_of_without_is_refused(root):
+    write(root, {"private/p.csv": "", "train.py": ""})
+    for path in ("private", "private/p.csv"):
+        option = refusal(settled, f"--without {path} true").hint.rpartition(": ")[2]
+        assert sent(f"{option} true") == {"train.py"}
+
+
 def test_a_token_in_the_command_or_in_a_variable_is_refused(root, monkeypatch):
     monkeypatch.setenv("HF", TOKEN)
     for line in [f"echo --token {TOKEN}", f"--env HF={TOKEN} true", "--env HF true", f"HF={TOKEN} true"]:

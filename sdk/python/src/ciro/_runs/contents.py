@@ -69,10 +69,12 @@ def settle(root: Path, typed: Command, wanted: Wanted, is_private: bool, lab: La
         return _Attempt(command, files, lacking, private)
 
     _check_command(typed.words, wanted.env | typed.env)
+    declined = wanted.without
     while (last := attempt(wanted)).lacking:
         if not screen.can_ask():
             raise _refusal_of_all(root, wanted, last.lacking, attempt, is_private)
         wanted = _with_options(root, wanted, _answers(root, last.lacking, is_private))
+    _check_declined(root, declined, last.files)
     if last.with_credentials:
         raise _refusal_of_credentials(root, last.with_credentials)
     if (program := Path(last.command.words[0]).name) in _COMPARE_TIMES and not last.files.copy_data():
@@ -88,6 +90,25 @@ def _check_command(words: Sequence[str], env: dict[str, str]) -> None:
     if any(_credentials.are_in(os.fsencode(word)) for word in words):
         hint = """Export it as TOKEN, and run: ciro run --secret TOKEN sh -c 'COMMAND "$TOKEN"'"""
         raise CiroError("credentials", "others could read the key, token or password in the command", hint)
+
+
+def _check_declined(root: Path, declined: Sequence[str], files: Selection) -> None:
+    """`--without` answers a question. Whoever gives it for a path that goes anyway expects that path to stay here."""
+    sent = (
+        [entry.name for tree in (files.code, *files.data.values()) for entry in tree if entry.is_file()]
+        if declined
+        else []
+    )
+    for text in (it for it in declined if it not in os.environ):
+        name = selection.name_of(Path(os.path.abspath(text)), root)
+        if _has_any(name, sent) and not _has_any(name, [*files.unsent, *files.unconfirmed]):
+            pattern = shlex.quote(f"/{_ignore.escaped(selection.shown(name))}")
+            detail = f"--without {text} would not keep it here, because it is a part of the project"
+            raise CiroError("usage", detail, f"To leave it out, write in its place: --exclude {pattern}")
+
+
+def _has_any(top: str, names: Sequence[str]) -> bool:
+    return any(name == top or name.startswith(f"{top}/") for name in names)
 
 
 def _settled(root: Path, command: Placed, wanted: Wanted) -> set[str]:
