@@ -131,6 +131,9 @@ async fn prepare(options: &Options, line: &Line, umask: u32, client: &Client) ->
     let spec = submit::script_spec(&options.job, JOB_TYPE)?;
     let here = std::env::current_dir().map_err(|error| Failure::because("find the working directory", &error))?;
     let is_trusted = spec.get("requirements").is_some_and(|requirements| requirements["workers"]["trusted"] == true);
+    if is_trusted {
+        submit::ensure_trusted_worker(&spec, client).await?;
+    }
     let around = Surroundings {
         here: &here,
         exported: variables::of_process(),

@@ -29,6 +29,7 @@ use serde_json::{Map, Value, json};
 use self::files::Source;
 use self::sending::{submit, wait_each};
 use self::submission_log::SubmissionLog;
+pub(crate) use self::trust::ensure_trusted_worker;
 use super::Remote;
 use super::error::Failure;
 use crate::connection::client::Client;

@@ -150,6 +150,7 @@ async fn a_backup_with_files_restores_them_but_no_secret() {
     assert!(cluster.cli_fails(1, &["cluster", "backup", &notes]).contains("is no backup"));
     cluster.cli(1, &["cluster", "backup", "--without-files", &backup]);
     let shown = cluster.cli(1, &["cluster", "backup", &backup, "--json"]);
+    assert!(cluster.cli_fails(1, &["cluster", "backup", "--without-files", &backup]).contains("has stored files"));
     let included = json!({"included": {"files": 2, "bytes": 3 * BLOCK + 5}, "lacking": {"files": 0, "bytes": 0}});
     assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["files"], included);
     assert!(!fs::read(&backup).unwrap().windows(7).any(|bytes| bytes == b"hunter2"));

@@ -160,7 +160,7 @@ async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_wor
     assert_refused(&mut join(&["--per-gpu-hour", "2EUR"]), 2, "--per-cpu-hour: a price for GPUs needs one for CPUs");
     assert!(ana.has_no_worker_and_no_login());
     assert_refused(&mut join(&[]), 2, "--per-cpu-hour: no other worker's price is known");
-    said(&mut join(&["--per-cpu-hour", "2EUR", "--hours", "mon-sun"]), 0);
+    said(&mut join(&["--per-cpu-hour", "2EUR", "--hours", "mon-sun", "--memory", "777m"]), 0);
 
     let config = ana.home.path().join(".config/ciro/worker.toml");
     let written = fs::read_to_string(&config).unwrap();
@@ -174,8 +174,9 @@ async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_wor
     fs::write(&config, written.replace("2 EUR", "3 EUR")).unwrap();
     assert!(said(&mut ana.owner(&["reload"]), 0).contains("Prices: 3 EUR per CPU hour"));
 
-    said(&mut join(&["--overwrite", "--per-cpu-hour", "3EUR"]), 0);
-    assert!(fs::read_to_string(&config).unwrap().contains("mon-sun"), "the owner's hours stay");
+    said(&mut join(&["--overwrite"]), 0);
+    let kept = fs::read_to_string(&config).unwrap();
+    assert!(["mon-sun", "ram_mb = 777", "3 EUR"].iter().all(|term| kept.contains(term)), "{kept}");
     let replaced = said(&mut join(&["-c", "other.toml", "--overwrite", "--per-cpu-hour", "0"]), 0);
     assert!(replaced.contains("replaces the running worker and its prices: 3 EUR"), "{replaced}");
     said(&mut ana.owner(&["stop"]), 0);

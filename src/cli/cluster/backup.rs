@@ -53,7 +53,7 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
     if args.file == Path::new("-") && std::io::stdout().is_terminal() {
         return Err(Failure::usage("a backup is not text").hint("name a file, or redirect standard output"));
     }
-    ensure_replaceable(&args.file)?;
+    ensure_replaceable(args)?;
     let file = BackupFile::to_write(&args.file);
     fetch(&client, args, file.path()).await?;
     let backup = open(&file)?;
@@ -72,17 +72,24 @@ pub async fn take(args: &TakeArgs, remote: &Remote) -> Result<(), Failure> {
 }
 
 /// An older backup may be replaced, since the new one is checked first. So may an empty file.
-fn ensure_replaceable(path: &Path) -> Result<(), Failure> {
+fn ensure_replaceable(args: &TakeArgs) -> Result<(), Failure> {
+    let path = &args.file;
     if is_stream(path) || !path.is_file() {
         return Ok(());
     }
     let mut start = Vec::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(format::MAGIC.len() as u64).read_to_end(&mut start));
-    read.map_err(|error| cannot("read", path, &error))?;
-    if start.is_empty() || start == format::MAGIC {
-        return Ok(());
-    }
-    Err(Failure::usage(format!("{} exists, and is no backup", path.display())).hint("name another file"))
+    let begun =
+        std::fs::File::open(path).and_then(|file| file.take(format::MAGIC.len() as u64).read_to_end(&mut start));
+    begun.map_err(|error| cannot("read", path, &error))?;
+    let obstacle = match start.as_slice() {
+        [] => return Ok(()),
+        start if start != format::MAGIC => "is no backup",
+        _ if args.without_files && read(path).is_ok_and(|old| old.files_included_and_lacking().0.files > 0) => {
+            "has stored files, which the new backup would lack"
+        }
+        _ => return Ok(()),
+    };
+    Err(Failure::usage(format!("{} exists, and {obstacle}", path.display())).hint("name another file"))
 }
 
 async fn fetch(client: &Client, args: &TakeArgs, part: &Path) -> Result<(), Failure> {

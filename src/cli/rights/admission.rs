@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use super::confirmation::confirm_dismissal;
 use crate::Remote;
 use crate::cluster::members::seconds;
-use crate::connection::client::{Call, Client, segment};
+use crate::connection::client::{Call, Client, fresh, segment};
+use crate::connection::pages::pages;
 use crate::connection::typed::Typed;
 use crate::error::Failure;
 use crate::error::printable;
@@ -20,6 +21,9 @@ pub enum Command {
         /// and not banned, drained or uninvited
         #[arg(value_parser = ["open", "closed"])]
         state: Option<String>,
+        /// When a cluster is closed again: also admit the workers that have come while it was open
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Create an invitation: prints a secret with which one worker is admitted
     Invite {
@@ -45,10 +49,32 @@ pub enum Command {
     },
 }
 
+/// Closing admits every registered worker, which then gets the secrets and data of waiting jobs. At the first closing,
+/// there is no list by which a stranger could be told.
+async fn ensure_no_newcomers(client: &Client) -> Result<(), Failure> {
+    let admission = client.read::<AdmissionBody>(&fresh("/admission")).await?.body;
+    if admission.closed || admission.workers.is_empty() {
+        return Ok(());
+    }
+    let workers = pages(client, &fresh("/workers"), "workers", usize::MAX).await?.items;
+    let stays_out =
+        |worker: &Value| worker["drained"] == true || ["banned", "draining"].iter().any(|it| worker["state"] == *it);
+    let ids = workers.iter().filter(|worker| !stays_out(worker)).map(|worker| output::cell(&worker["id"]));
+    let newcomers = Vec::from_iter(ids.filter(|id| !admission.workers.contains(id)));
+    if newcomers.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::usage(format!("this would admit workers that nobody has invited: {}", newcomers.join(", ")))
+        .hint("add --yes to admit them, or first run `worker drain ID` for each one that must stay out"))
+}
+
 pub async fn run(command: Command, client: &Client, remote: &Remote) -> Result<(), Failure> {
     let path = |id: &str| format!("/admission/workers/{}", segment(id));
     match command {
-        Command::Admission { state } => {
+        Command::Admission { state, yes } => {
+            if state.as_deref() == Some("closed") && !yes {
+                ensure_no_newcomers(client).await?;
+            }
             let call = match state {
                 Some(state) => Call::post("/admission").body(json!({ "closed": state == "closed" })).idempotent(),
                 None => Call::get("/admission"),

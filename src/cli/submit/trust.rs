@@ -86,3 +86,15 @@ pub async fn resolve_workers(spec: &mut Map<String, Value>, client: &Client) -> 
     }
     Ok(())
 }
+
+/// Fails if the job's type has workers, and none of them is trusted. A person would wait for it in vain.
+pub async fn ensure_trusted_worker(spec: &Map<String, Value>, client: &Client) -> Result<(), Failure> {
+    let types = client.call(&crate::connection::client::Call::get("/job-types")).await?.body;
+    let of_type = types["job_types"].as_array().into_iter().flatten().find(|it| Some(&it["type"]) == spec.get("type"));
+    let offers = of_type.and_then(|it| it["offers"].as_array()).map_or(&[][..], Vec::as_slice);
+    if offers.is_empty() || offers.iter().any(|offer| offer["trusted"] == true) {
+        return Ok(());
+    }
+    Err(Failure::usage("--trusted: no trusted worker that could run it is online")
+        .hint("ask an administrator to run `worker trust ID`, with an id of `worker list`"))
+}

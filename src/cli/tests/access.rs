@@ -180,7 +180,7 @@ fn commands_about_access_send_the_right_requests() {
         ("access kafka --no-spend", "POST /access/kafka", json!({ "spend": false, "accounts": ["any"] })),
         ("access kafka --charge none", "POST /access/kafka", json!({ "spend": true, "accounts": [] })),
         ("worker admission", "GET /admission", json!(null)),
-        ("worker admission closed", "POST /admission", json!({ "closed": true })),
+        ("worker admission closed --yes", "POST /admission", json!({ "closed": true })),
         ("worker invite --expires 2h", "POST /admission/invitations", json!({ "ttl_secs": 7_200 })),
         ("worker admit w", "POST /admission/workers/w", json!(null)),
         ("worker dismiss attic", "DELETE /admission/workers/w", json!(null)),

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use ciro_worker::config::args::{Args, Setup};
+use ciro_worker::config::{File, Layered};
 use ciro_worker::owner::control::{self, Order};
 
 use super::places;
@@ -35,10 +36,31 @@ fn own_config_in(args: &Args, data_dir: &Path) -> Option<PathBuf> {
     (named == data_dir).then_some(own)
 }
 
-/// The owner's hours in the configuration that is replaced, as an answer. A new one must not open the machine at other times.
-pub(super) fn hours_in(config: &Path) -> String {
-    let old = ciro_worker::config::Layered::read(Some(config), [], vec![]).map(|old| old.file.worker.hours);
-    old.ok().filter(|hours| !hours.is_empty()).map_or_else(|| "always".to_owned(), |hours| hours.join(", "))
+/// The flags, with the owner's limits and prices from the configuration that is replaced in place of `--yes`'s defaults.
+pub(super) fn with_earlier_terms(flags: &Setup, config: &Path) -> Setup {
+    let mut flags = flags.clone();
+    let earlier = Layered::read(Some(config), [], vec![]).ok().filter(|_| flags.yes);
+    let Some(File { worker, capabilities, limits, price, .. }) = earlier.map(|it| it.file) else { return flags };
+    let keep = |flag: &mut Option<String>, is_set: bool, value: String| {
+        if is_set {
+            flag.get_or_insert(value);
+        }
+    };
+    keep(&mut flags.hours, !worker.hours.is_empty(), worker.hours.join(", "));
+    keep(&mut flags.cpus, capabilities.cpu_cores > 0, capabilities.cpu_cores.to_string());
+    keep(&mut flags.memory, capabilities.ram_mb > 0, format!("{} MiB", capabilities.ram_mb));
+    keep(&mut flags.gpus, !capabilities.use_gpus, "0".to_owned());
+    keep(&mut flags.gpus, capabilities.gpu_count > 0, capabilities.gpu_count.to_string());
+    keep(&mut flags.disk, limits.disk_mb > 0, format!("{} MiB", limits.disk_mb));
+    let prices = [
+        (&mut flags.per_gpu_hour, price.per_gpu_hour.0),
+        (&mut flags.per_cpu_hour, price.per_cpu_hour.0),
+        (&mut flags.per_memory_gb_hour, price.per_memory_gb_hour.0),
+        (&mut flags.price, price.default.0),
+    ];
+    let has_price = prices.iter().any(|(_, amount)| !amount.is_zero());
+    prices.into_iter().for_each(|(flag, amount)| keep(flag, has_price, amount.to_string()));
+    flags
 }
 
 fn warn(data_dir: &Path) {

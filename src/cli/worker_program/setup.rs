@@ -34,7 +34,7 @@ const OUTPUTS_MIN_MB: i64 = 100;
 const NO_RUNS: &str = "warning: this worker will get no `ciro run` and no functions, because it has no container engine. \
                        Install podman, or add --run-here. Then repeat this command with --overwrite and the same answers";
 
-const OVERWRITE: &str = "edit it, or set --overwrite, which keeps none of its prices and settings. \
+const OVERWRITE: &str = "edit it, or set --overwrite, which keeps only its limits, hours and prices, and those only with --yes. \
                          A dismissed worker needs only the operator's `worker admit`";
 
 const NEEDS_CPU_PRICE: &str =
@@ -90,6 +90,7 @@ fn refuse_options_of_a_run(args: &Args) -> Result<(), Failure> {
 pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answers, Failure> {
     refuse_options_of_a_run(args)?;
     let (config, data_dir) = places(args, flags)?;
+    let flags = &replacement::with_earlier_terms(flags, &config);
     if purpose != Purpose::Setup || flags.service {
         replacement::check(args, flags, &config, &data_dir)?;
     }
@@ -114,7 +115,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     ask_name(&mut interview, flags)?;
     let needs_no_account = market.is_unit && std::io::stdin().is_terminal();
     interview.skipping(skips_money || needs_no_account, |interview| ask_payment(interview, flags, &market))?;
-    let has_gpus = ask_share(&mut interview, flags, &replacement::hours_in(&config))?;
+    let has_gpus = ask_share(&mut interview, flags)?;
     interview.skipping(skips_money, |interview| ask_prices(interview, flags, &market, has_gpus, purpose))?;
     let engine = job_types::ask(&mut interview, flags, has_gpus, &runtime)?;
     let runs_client_code = engine.is_some() || flags.run_here;
@@ -291,7 +292,7 @@ fn ask_payment(interview: &mut Interview, flags: &Setup, market: &Market) -> Res
 }
 
 /// Returns whether GPUs are offered, now or when they work again.
-fn ask_share(interview: &mut Interview, flags: &Setup, usual_hours: &str) -> Result<bool, Failure> {
+fn ask_share(interview: &mut Interview, flags: &Setup) -> Result<bool, Failure> {
     let Settings { capabilities: has, gpus, .. } = interview.draft.check().map_err(Failure::usage)?;
     say(&format!("This machine has {} and {} MiB of memory.", counted(has.cpu_cores, "CPU"), has.ram_mb));
     gpus.problems().iter().for_each(|problem| say(&format!("warning: {}", printable(problem))));
@@ -324,7 +325,7 @@ fn ask_share(interview: &mut Interview, flags: &Setup, usual_hours: &str) -> Res
     interview.ask(
         "Hours, such as mon-fri 18:00-08:00, sat-sun",
         ("--hours", &flags.hours),
-        usual_hours,
+        "always",
         |draft, answer| {
             draft.set("worker", "hours", if answer == "always" { vec![] } else { list(answer) });
             Ok(offered)

@@ -310,7 +310,7 @@ pub struct Setup {
     /// Ask nothing, and take the default for each missing option
     #[arg(long, short)]
     pub yes: bool,
-    /// Replace an existing configuration. The worker keeps its hours, its data directory, and so its key
+    /// Replace an existing configuration. The worker keeps its data directory, and so its key. With --yes, it also keeps its limits, hours and prices
     #[arg(long)]
     pub overwrite: bool,
 }
