@@ -399,7 +399,7 @@ async fn when_all_tokens_are_lost_the_socket_of_every_node_lets_people_in() {
 async fn a_restore_brings_back_the_tokens_of_the_backup() {
     let mut cluster = Cluster::start_with(3, 1, &[WITH_TOKENS]).await;
     let token = cluster.create_token(0, "ci", "submit");
-    let file = cluster.file("tokens.ciro-backup", b"replaced by the backup");
+    let file = cluster.file("tokens.ciro-backup", b"ciro-bak, as an older backup begins");
     cluster.cli(0, &["cluster", "backup", &file]);
     cluster.cli(0, &["token", "revoke", id_of(&token)]);
     (0..3).for_each(|node| cluster.kill(node));

@@ -32,7 +32,7 @@ async fn a_backup_made_under_load_is_restored_as_a_new_cluster_with_every_job() 
             client.post(number % 3, "/jobs", &format!("void-{number}"), &body).await;
         }
     });
-    let file = cluster.file("a.ciro-backup", b"replaced by the backup");
+    let file = cluster.file("a.ciro-backup", b"ciro-bak, as an older backup begins");
     let reported: Value =
         serde_json::from_str(&cluster.cli(follower, &["cluster", "backup", &file, "--json"])).unwrap();
     load.await.unwrap();

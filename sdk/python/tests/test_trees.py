@@ -102,6 +102,7 @@ SECRETS = [
 HARMLESS = [
     "if text.startswith('-----BEGIN PRIVATE KEY-----'): hf_hub_download()",
     "http://ci:${TOKEN}@host f'db://{user}:{password}@host' 'db://%s:%s@host' https://user:password@host",
+    "postgresql://ciro:PASSWORD@db.example/ciro redis://:your_password@host",
     "postgres://a:b@localhost:5432 redis://:b@127.0.0.1 http://a:b@[::1]/ http://host:80/a@b ssh://git@host:22",
     "\0hf_" + "x" * 34,
 ]

@@ -40,8 +40,9 @@ static KEY: LazyLock<Regex> = LazyLock::new(|| regex(&KEYS.join("|")));
 static URL: LazyLock<Regex> =
     LazyLock::new(|| regex(r"://[\w.%+@~-]*:(?:[\w.~!&+=^:-]|%[0-9A-Fa-f]{2})[\w.~!&+=^:%$*-]*@(?:\[::1\]|[\w.-]*)"));
 /// A URL with a placeholder, or one of the loopback.
-static HARMLESS: LazyLock<Regex> =
-    LazyLock::new(|| regex(r"(?i)^://user(name)?:pass(word)?@|@(([\w.-]+\.)?localhost|127(\.\d+){3}|\[::1\])$"));
+static HARMLESS: LazyLock<Regex> = LazyLock::new(|| {
+    regex(r"(?i)^://[^:]*:((your|my)[-_]?)?pass(word)?@|@(([\w.-]+\.)?localhost|127(\.\d+){3}|\[::1\])$")
+});
 static ANNEX: LazyLock<Regex> = LazyLock::new(|| regex(r"/\.git/(?:modules/.+/)?annex/objects/"));
 
 #[expect(clippy::expect_used, reason = "the expressions are constants")]

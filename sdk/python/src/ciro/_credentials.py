@@ -38,7 +38,7 @@ _KEYS = [
 ]
 _KEY_FILE = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY")
 _URL = re.compile(rb"://([\w.%+@~-]*:(?:[\w.~!&+=^:-]|%[0-9A-Fa-f]{2})[\w.~!&+=^:%$*-]*)@(\[::1\]|[\w.-]*)")
-_PLACEHOLDER = re.compile(rb"user(name)?:pass(word)?", re.IGNORECASE)
+_PLACEHOLDER = re.compile(rb"[^:]*:((your|my)[-_]?)?pass(word)?", re.IGNORECASE)
 _LOOPBACK = re.compile(rb"([\w.-]+\.)?localhost|127(\.\d+){3}|\[::1\]", re.IGNORECASE)
 _ANNEX = re.compile(r"/\.git/(?:modules/.+/)?annex/objects/")
 
