@@ -120,7 +120,7 @@ def test_both_clients_find_the_same_secrets_and_search_neither_data_nor_packages
     write({"p/.ciroignore": "!s*"})
     assert all("s0" in said for said in refusals(cli, name="."))
     write({"p/.ciroignore": "s?\n!s0"})
-    assert same_files(cli, name=".") == {"s0", "h0", "h1", "h2", "h3", "data/key", "node_modules/key"}
+    assert same_files(cli, name=".") == {"s0", "h0", "h1", "h2", "h3", "h4", "data/key", "node_modules/key"}
 
 
 def test_a_function_does_not_take_a_key_along_in_a_module(tmp_path, monkeypatch):
