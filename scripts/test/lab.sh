@@ -11,7 +11,7 @@ lab() {
   began=$SECONDS
   as_person server.example "$(lab_guide 'On the server')" || return
   for pc in "${pcs[@]}"; do
-    line=$(as_person server.example "$(lab_guide 'Invite a person')") && on "$pc" 'mkdir /home/data; echo offered >/home/data/set' || return
+    line=$(as_person server.example "$(lab_guide 'Invite a person') --same-person") && on "$pc" 'mkdir /home/data; echo offered >/home/data/set' || return
     as_person "$pc" "$(lab_guide 'On each PC' | sed "s/LINE/$line/; s|--run-here|& --offer-dir /home/data|")" </dev/null || return
   done
   say "from the packages to three workers and logins: $((SECONDS - began)) s"

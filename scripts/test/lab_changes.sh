@@ -43,7 +43,7 @@ on_pcs() {
 a_removed_person_keeps_nothing() {
   local unused
   step 'that person is removed'
-  unused=$(as_person server.example 'sudo ciro-coordinator --local invite cy') &&
+  unused=$(as_person server.example 'sudo ciro-coordinator --local invite cy --same-person') &&
     as_person server.example "$(lab_guide 'Take it back' | sed s/ben/cy/)" &&
     fails_with pc-4 token_revoked 'ciro-coordinator job list' &&
     fails_with pc-4 token_revoked 'ciro-coordinator job list --token-file second' &&
@@ -58,7 +58,7 @@ the_loser_of_a_line_keeps_no_service() {
   local line
   line=$(as_person server.example 'sudo ciro-coordinator --local invite max --worker-only') || return
   fails_with pc-4 'switched off again' "{ until grep -qs answers asked; do sleep 0.2; done
-      ciro-worker join $line --run sha256 --yes >&2; } | sudo ciro-worker join $line --run sha256 --overwrite 2>asked ||
+      ciro-worker join $line --run sha256 --yes --per-cpu-hour 0 >&2; } | sudo ciro-worker join $line --run sha256 --per-cpu-hour 0 --overwrite 2>asked ||
     { cat asked; false; }" && fails_with pc-4 disabled 'systemctl is-enabled ciro-worker' &&
     administer server.example 'uninvite max' >/dev/null
 }
@@ -81,7 +81,7 @@ added_servers_take_over() {
       as_person "$server" "$(lab_guide 'With the package' 'sh server' operations/members | sed "s/LINE/$line/")" || return
   done
   within 120 'three voters' shows server.example 'cluster list' '[.members[] | select(.voter)] | length == 3' &&
-    as_person server.example 'sudo ciro-coordinator --local invite kim --same-person 2>&1 >/dev/null' >"$SITE/said" && ! grep 'cannot reach' "$SITE/said" &&
+    as_person server.example 'sudo ciro-coordinator --local invite kim --same-person --free 2>&1 >/dev/null' >"$SITE/said" && ! grep 'cannot reach' "$SITE/said" &&
     within 60 'Python learns the members at its usual work' knows_three_servers pc-1 'python3 where.py' &&
     within 60 'the command line does' knows_three_servers pc-2 "$(lab_guide 'Run something')" || return
   ip -n "$HUB-server.example" link set eth0 down && shut_down server.example || return

@@ -55,10 +55,10 @@ open_the_lab() {
     as_person laptop ". venv/bin/activate; $(lab_guide 'From the invitation to the model' text guides/run | sed "s/LINE/$line/")" || return
   for pc in pc-{1,2,3}; do
     install tests/gpu/nvidia-smi "$SITE/machines/$pc/usr/bin" &&
-      line=$(as_person server.example "$(lab_guide 'Invite a person')") &&
+      line=$(as_person server.example "$(lab_guide 'Invite a person') --same-person --prepaid --max-price 10EUR") &&
       as_person "$pc" "$(lab_guide 'On each PC' | sed "s/LINE/$line/; s/--run-here/& --yes --ssh yes --per-gpu-hour 0.10EUR --per-cpu-hour 0/")" || return
   done
-  administer server.example 'balance bind ben --max-price 10EUR' && administer server.example 'balance credit ben 20EUR' &&
+  administer server.example 'balance credit ben 20EUR' &&
     administer server.example 'share set --default --gpus 1' && ben 'pip install ../ciro_client-*.whl'
 }
 
