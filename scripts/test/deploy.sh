@@ -146,15 +146,16 @@ three_machines() {
   on "${machines[0]}" "$LOCAL job submit --type sha256 --payload hello --wait; $LOCAL cluster list" &&
     on "${machines[2]}" "$LOCAL --json cluster list" | jq -e '[.members[] | select(.voter)] | length == 3' || return
   say "three machines, one after the other, to a finished job: $((SECONDS - began)) s"
-  for machine in "${machines[@]}"; do line=$(on "$machine" "$(guide 'Clients on other machines')") || return; done
-  on_hub env XDG_CONFIG_HOME="$SITE/ana" "$CLIENT" login "$line" &&
+  for machine in "${machines[@]}"; do on "$machine" "$(guide 'Clients on other machines')" || return; done
+  line=$(on "${machines[2]}" "$LOCAL invite ana --client-only") && on_hub env XDG_CONFIG_HOME="$SITE/ana" "$CLIENT" login "$line" &&
     on_hub env XDG_CONFIG_HOME="$SITE/ana" "$CLIENT" job run --type sha256 --payload hello || return
   shut_down "${machines[@]}"
 }
 
-# The programs of the last release, in today's package.
+# The programs and units of the last release, in today's package.
 release_package() {
   dpkg-deb --raw-extract "$DEB" "$SITE/old" && install --strip "$CIRO_TEST_RELEASE_BUILD"/ciro-* "$SITE/old/usr/bin" &&
+    git archive "$RELEASE:deploy/systemd" | tar -x -C "$(dirname "$(find "$SITE/old" -path '*/systemd/system/ciro-worker.service')")" &&
     rm "$SITE/old/DEBIAN/md5sums" &&
     sed -i 's/^Version: .*/Version: 0.0.1/' "$SITE/old/DEBIAN/control" && dpkg-deb -Znone --build "$SITE/old" "$SITE/old.deb" >/dev/null
 }
