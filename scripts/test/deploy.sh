@@ -171,7 +171,7 @@ package_upgrade() {
         --data-dir /var/lib/ciro-coordinator') || return
   done
   for machine in "${machines[@]}"; do
-    on "$machine" "printf 'CIRO__API__BIND=0.0.0.0:8080\nCIRO__CLUSTER__INITIAL_MEMBERS=$members\n' >/etc/ciro-coordinator/node.env
+    on "$machine" "printf 'CIRO__API__BIND=0.0.0.0:8080\nCIRO__CLUSTER__TOKENS=optional\nCIRO__CLUSTER__INITIAL_MEMBERS=$members\n' >/etc/ciro-coordinator/node.env
       sed -i 's|^coordinators = .*|name = \"ciro\"\ncoordinators = [\"${members//,/\",\"}\"]|' /etc/ciro-coordinator/worker.toml
       systemctl enable --quiet --now ciro-coordinator ciro-worker" || return
   done
