@@ -117,7 +117,14 @@ def test_clients_and_workers_continue_with_added_servers_when_the_first_is_off(s
 
     added = [server(name).start("--invitation", first("cluster", "invite")) for name in ["second", "third"]]
     until(lambda: first.voters() == 3)
-    until(lambda: cli(f"--local={first.data}", "invite", "kim", "--same-person").count("clients on other machines cannot reach") == 3)
+    until(
+        lambda: (
+            cli(f"--local={first.data}", "invite", "kim", "--same-person").count(
+                "clients on other machines cannot reach"
+            )
+            == 3
+        )
+    )
     until(lambda: cli("job", "list") and all(it.url in learned() for it in added))
     of_eva = tmp_path / "eva/ciro-coordinator/login.members"
     until(lambda: notebook.run("sha256", "a") and all(it.url in of_eva.read_text() for it in added))

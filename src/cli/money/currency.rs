@@ -33,7 +33,7 @@ pub(crate) async fn fetch_briefly(client: &Client) -> Option<Currency> {
     tokio::time::timeout(DISPLAY_WAIT, fetch(client)).await.ok()?.ok()?
 }
 
-/// What the amounts mean that a person types.
+/// The currency of the amounts that a person types.
 pub(crate) struct Money {
     pub currency: Option<Currency>,
     /// The currency is the unit of the cluster's books, and no token on a chain.
@@ -47,7 +47,7 @@ impl Money {
         Ok(Self { currency: status.currency.or(status.unit).and_then(known), is_unit })
     }
 
-    /// It differs from that of prices only if a chain was added to a cluster with a unit.
+    /// This currency differs from that of prices only if a chain was added to a cluster with a unit.
     pub async fn of_books(client: &Client) -> Result<Self, Failure> {
         let status: StatusBody = client.read(&Call::get("/status")).await?.body;
         let is_unit = status.unit.is_some();

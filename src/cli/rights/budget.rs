@@ -1,4 +1,4 @@
-//! Who pays for the jobs of an invited person or of a new token.
+//! Decides who pays for the jobs of an invited person or of a new token.
 //!
 //! Invariant: in a cluster with a unit, a client gets a way to submit only if its balance pays, or the operator has said
 //! that it is free.
