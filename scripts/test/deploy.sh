@@ -239,9 +239,9 @@ single_container() {
   local invitation
   step 'one node and one worker'
   plug_in node && container node --volume "$ROOT/config:/app/config" ciro-coordinator && plug_in worker &&
-    invitation=$(podman exec node ciro-coordinator --local worker invite) &&
+    within 60 'the node answers' answers node /health/ready && invitation=$(podman exec node ciro-coordinator --local worker invite) &&
     container worker --env CIRO_WORKER__NETWORK__COORDINATORS=node --env "CIRO_WORKER_INVITATION=$invitation" ciro-coordinator ciro-worker &&
-    within 60 'the node answers' answers node /health/ready && within 30 'the node is healthy' podman healthcheck run node &&
+    within 30 'the node is healthy' podman healthcheck run node &&
     within 30 'the worker is healthy' podman healthcheck run worker &&
     podman exec node ciro-coordinator --local job submit --type sha256 --payload hello --wait || return
   ! client node job list || { say 'a node in production must require a token'; return 1; }
