@@ -286,7 +286,7 @@ def test_2000_starts_four_at_a_time(tmp_path):
         script = b"grep -c tap0 /proc/net/route"
         with client_of(lab, user) as ciro, ThreadPoolExecutor(8) as pool:
             jobs = list(pool.map(lambda _: ciro.submit("sh", script), range(2000)))
-            assert {(job.result().text(), job.info()["attempt"]) for job in jobs} == {("2\n", 1)}
+            assert {(job.result().text, job.info()["attempt"]) for job in jobs} == {("2\n", 1)}
         until(lambda: not list(pc.data.glob("work/*-*")))
 
 
