@@ -227,7 +227,7 @@ def test_an_administrator_is_told_of_a_store_full_of_runs_and_sees_what_a_remova
         user.run("--detach", "sh", "-c", model_of(16))
         until_ended(user)
     lab.command("uninvite", "dan", "--yes")
-    assert "unfetched runs take 32 of 40 MiB" in lab.health_of_files()
+    until(lambda: "unfetched runs take 32 of 40 MiB" in lab.health_of_files())
     assert f"dan has not fetched {user.name}" in lab.command("file", "remove-run", user.name, code=2)
     assert user.name in lab.command("file", "runs")
     lab.command("file", "remove-run", user.name, "--yes")
