@@ -15,7 +15,6 @@ use crate::cluster::members::{rows, seconds};
 use crate::connection::client::{Call, Client, fresh};
 use crate::connection::cluster_addresses::Addresses;
 use crate::connection::credential::tidy;
-use crate::connection::node_url;
 use crate::error::{Failure, Kind};
 use crate::terminal::output::{self, say};
 
@@ -133,19 +132,6 @@ fn warn_of_limits(args: &Args, answer: &Value) {
         say("warning: people without an invitation can also take part. To close the cluster, run `worker admission \
              closed` and `access require`");
     }
-}
-
-/// Warns if these URLs of nodes work only on the nodes' own machine.
-pub fn warn_of_loopback(urls: &Value) {
-    let is_loopback = |url: &str| node_url::parse(url).is_ok_and(|url| node_url::is_loopback(&url));
-    if texts(urls).all(is_loopback) {
-        say("warning: the API listens only on loopback. For clients on other machines, set api.bind = \
-             \"0.0.0.0:8080\" in the node's configuration, and restart it");
-    }
-}
-
-fn texts(list: &Value) -> impl Iterator<Item = &str> {
-    list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 /// The line itself is ASCII, so the text around it may have any encoding.

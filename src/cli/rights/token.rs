@@ -2,11 +2,12 @@
 
 use ciro_base::text_input::parse_duration;
 use ciro_bodies::access::TokenBody;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Remote;
 use crate::cluster::members::{rows, seconds};
 use crate::connection::client::{Call, Client, fresh, segment};
+use crate::connection::node_url;
 use crate::connection::typed::Typed;
 use crate::error::{Failure, Kind, printable};
 use crate::terminal::output;
@@ -175,9 +176,22 @@ async fn issue(client: &Client, call: &Call, remote: &Remote) -> Result<(), Fail
          --token-file or CIRO_TOKEN_FILE.");
     if let Some(url) = answer["urls"][0].as_str() {
         say(&format!("Or paste it into: ciro-coordinator login {}", printable(url)));
-        super::invite::warn_of_loopback(&answer["urls"]);
+        warn_of_loopback(&answer["urls"]);
     }
     Ok(())
+}
+
+/// Warns if these URLs of nodes work only on the nodes' own machine.
+fn warn_of_loopback(urls: &Value) {
+    let is_loopback = |url: &str| node_url::parse(url).is_ok_and(|url| node_url::is_loopback(&url));
+    if texts(urls).all(is_loopback) {
+        say("warning: the API listens only on loopback. For clients on other machines, set api.bind = \
+             \"0.0.0.0:8080\" in the node's configuration, and restart it");
+    }
+}
+
+fn texts(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
 fn described(TokenBody { id, name, rights, expires_at, .. }: &TokenBody) -> String {
