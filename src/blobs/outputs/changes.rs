@@ -1,4 +1,4 @@
-//! What a run has changed that its files do not show: the sent files that it has removed, and the links that lead to no
+//! The changes of a run that its files do not show: the sent files that it has removed, and the links that lead to no
 //! output. Without that, a resumed run would find a file that it has moved in both places.
 //!
 //! ```text

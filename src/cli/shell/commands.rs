@@ -1,4 +1,4 @@
-//! What usual programs are known to do with their arguments. Nothing is assumed of any other program.
+//! The known effects of usual programs on their arguments. Nothing is assumed of any other program.
 //!
 //! `program` is a name without its directory. An argument whose text is not known is empty.
 

@@ -12,7 +12,7 @@ use crate::error::Failure;
 /// The end of the worker's path for the working directory, by `runner.sh`.
 const WORKERS_DIRECTORY: &[u8] = b"/ciro-line/tree";
 
-/// What the text of the line shows, before it costs a job.
+/// The differences that the text of the line shows, before it costs a job.
 pub(super) fn check_line(reading: &Reading, names: &Names, selection: &Selection) -> Result<(), Failure> {
     if let Some(path) = names.left_on_worker() {
         return Err(Failure::usage(format!("what the line writes to {} would stay on the worker", shown(path)))

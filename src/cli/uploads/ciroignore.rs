@@ -20,7 +20,7 @@ pub struct Rule {
     slip: Option<Slip>,
 }
 
-/// What is wrong with a typed line.
+/// The fault of a typed line.
 #[derive(Clone)]
 struct Slip {
     /// The line, with its place.
@@ -78,7 +78,7 @@ pub fn deciding<'a>(
 
 fn text_of(path: &Path) -> Result<String, Failure> {
     let bytes = std::fs::read(path).map_err(unreadable(path))?;
-    // What a line feed becomes if UTF-8 was appended to UTF-16.
+    // The characters that a line feed becomes if UTF-8 was appended to UTF-16.
     let is_damaged = |it: char| it == '\0' || bytes.contains(&0) && ('\u{a00}'..='\u{aff}').contains(&it);
     match ciro_base::text_input::decode(&bytes) {
         Ok(text) if !text.contains(is_damaged) => Ok(text.into_owned()),

@@ -1,4 +1,4 @@
-//! What git ignores. The Python package does the same in `_git.py`.
+//! Finds the paths that git ignores. The Python package does the same in `_git.py`.
 //!
 //! Invariants
 //!
