@@ -3,7 +3,7 @@
 //! No engine limits a mounted directory, so its size is measured again and again, with the deleted files that the
 //! container still has open. The kernel limits the number of processes, but does not end a container that has reached it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
@@ -115,13 +115,17 @@ fn disk_bytes(file: &Metadata) -> u64 {
 }
 
 /// The size of trees that may change meanwhile. Counting ends at `most`.
+///
+/// The content of a file with several names counts once: uv and conda link their caches into each environment.
 pub(crate) fn tree_bytes(roots: &[PathBuf], most: u64) -> io::Result<u64> {
     let (mut left, mut bytes) = (roots.to_vec(), 0_u64);
+    let mut linked = BTreeSet::new();
     while let Some(directory) = left.pop() {
         for entry in unless_gone(fs::read_dir(directory))?.into_iter().flatten() {
             let Some(entry) = unless_gone(entry)? else { break };
             let Some(about) = unless_gone(entry.metadata())? else { continue };
-            bytes = bytes.saturating_add(disk_bytes(&about));
+            let is_counted = about.is_file() && about.nlink() > 1 && !linked.insert((about.dev(), about.ino()));
+            bytes = bytes.saturating_add(if is_counted { FILE_BYTES_MIN } else { disk_bytes(&about) });
             if bytes >= most {
                 return Ok(bytes);
             }
@@ -135,5 +139,20 @@ fn unless_gone<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_further_name_of_a_file_counts_as_an_empty_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let measure = || tree_bytes(&[directory.path().to_owned()], u64::MAX).unwrap();
+        fs::write(directory.path().join("first"), vec![1; 1 << 20]).unwrap();
+        let of_one_name = measure();
+        fs::hard_link(directory.path().join("first"), directory.path().join("second")).unwrap();
+        assert_eq!(measure(), of_one_name + FILE_BYTES_MIN);
     }
 }
