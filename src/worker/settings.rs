@@ -6,6 +6,7 @@ mod containers;
 mod gpus;
 mod limits;
 mod owner;
+mod proxy;
 mod reload;
 mod sandbox;
 mod servers;

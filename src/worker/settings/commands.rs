@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Settings, limits, range, sandbox};
+use super::{Settings, limits, proxy, range, sandbox};
 use crate::config::{self, Layered};
 use crate::executor::{Action, ClientVariables, Program, Sandboxed, Sandboxes};
 use crate::programs::exec_error;
@@ -88,6 +88,9 @@ pub(super) fn stop_grace(layered: &Layered, kind: &str, job: &config::Job) -> Re
 fn environment(job: &config::Job) -> BTreeMap<String, String> {
     let mut environment =
         BTreeMap::from([("PATH".to_owned(), PATH.to_owned()), ("LANG".to_owned(), "C.UTF-8".to_owned())]);
+    if job.runs_client_code {
+        environment.extend(proxy::variables(|name| std::env::var(name).ok()));
+    }
     for name in &job.pass_env {
         if let Ok(value) = std::env::var(name) {
             environment.insert(name.clone(), value);
