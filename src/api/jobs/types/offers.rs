@@ -42,6 +42,10 @@ pub(super) struct WorkerOffer<'a> {
     gpus: u32,
     gpu_model: &'a str,
     gpu_memory_mb: u64,
+    /// The newest CUDA version that their driver supports, such as 12.8.
+    cuda_version: Option<String>,
+    /// That of their GPUs, such as 8.9.
+    compute_capability: Option<&'a str>,
     /// As `uname -m` prints it on Linux.
     architecture: Option<&'a str>,
     /// The allowed images. An entry that ends in / allows all below it.
@@ -102,6 +106,8 @@ impl<'a> WorkerOffer<'a> {
             gpus: has.gpu_count,
             gpu_model: &has.gpu_model,
             gpu_memory_mb: has.gpu_memory_mb,
+            cuda_version: has.cuda_version().map(|version| version.to_string()),
+            compute_capability: Some(has.cuda_compute_capability.as_str()).filter(|it| !it.is_empty()),
             architecture: architecture(has),
             metered: has.has_feature(metering::FEATURE),
             runs: has.has_feature(RUNS),
