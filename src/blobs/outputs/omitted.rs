@@ -12,7 +12,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Component, Path, PathBuf};
 
-use nix::fcntl::{OFlag, readlinkat};
+use nix::fcntl::{AtFlags, OFlag, readlinkat};
+use nix::sys::stat::fstatat;
 
 use super::changes::{CHANGES, Changes};
 
@@ -32,6 +33,12 @@ const SENT_BYTES_MAX: u64 = 32 << 20;
 /// Where the programs and editors in a run keep what they download, also if a variable names another place.
 const CACHES: [&str; 4] = ["home/.cache", "home/.vscode-server", "home/.cursor-server", "home/.zed_server"];
 
+/// Programs make these again from the sources: Python's bytecode, and the environments of pixi.
+const DERIVED: [&str; 2] = ["__pycache__", ".pixi"];
+
+/// A directory with one of these entries is an environment of Python or of conda.
+const ENVIRONMENT_MARKS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
+
 /// The directory of a run's project.
 pub const PROJECT: &str = "project";
 
@@ -40,9 +47,8 @@ pub const TEMPORARY: &str = ".ciro-temporary";
 
 /// The beginnings of the names under which libraries and tools keep their own files in a temporary directory. Nobody would
 /// give a result such a name.
-const TEMPORARY_CACHES: [&str; 13] = [
+const TEMPORARY_CACHES: [&str; 12] = [
     ".tensorboard-info",
-    "__pycache__",
     "hsperfdata_",
     "joblib_memmapping_",
     "node-compile-cache",
@@ -145,6 +151,7 @@ impl<'a> Filter<'a> {
             return true;
         }
         match entry.file_type() {
+            Ok(kind) if kind.is_dir() && self.omitted.is_run => is_derived(directory, above, &name),
             // An overlay marks a deleted data file so.
             Ok(kind) if kind.is_char_device() && self.omitted.is_run => true,
             Ok(kind) if !kind.is_file() && !kind.is_dir() && self.omitted.is_run && above.starts_with(TEMPORARY) => {
@@ -187,6 +194,13 @@ impl<'a> Filter<'a> {
             about.is_file() && (about.len(), modified_ns) == *sent
         })
     }
+}
+
+/// The project, the home and `/tmp` have results, even if a program has made an environment right in them.
+fn is_derived(directory: &File, above: &Path, name: &OsStr) -> bool {
+    let has = |mark: &&str| fstatat(directory, &Path::new(name).join(mark), AtFlags::AT_SYMLINK_NOFOLLOW).is_ok();
+    let is_top = above == Path::new(TEMPORARY) || (above == Path::new("") && (name == PROJECT || name == "home"));
+    DERIVED.iter().any(|derived| name == *derived) || (!is_top && ENVIRONMENT_MARKS.iter().any(has))
 }
 
 fn is_cache(name: &OsStr) -> bool {

@@ -69,6 +69,16 @@ fn a_run_omits_private_names_and_the_unchanged_files_of_its_client() {
 }
 
 #[test]
+fn a_run_omits_environments_and_bytecode_but_never_its_whole_project() {
+    let mut job = Job::with_shared_data(true);
+    job.write("project/.venv/pyvenv.cfg project/.venv/lib/torch.so home/envs/a/conda-meta/history home/envs/a/bin/R");
+    job.write(
+        "project/.pixi/envs/x project/net/__pycache__/a.pyc beside/pyvenv.cfg project/pyvenv.cfg project/env/log",
+    );
+    assert_eq!(job.saved_files(), ("project/env/log project/pyvenv.cfg".to_owned(), vec![]));
+}
+
+#[test]
 fn a_run_that_asks_gets_a_list_of_its_removals_and_links_for_which_nothing_outside_is_looked_up() {
     let mut job = Job::with_shared_data(true);
     job.write("p/same p/gone\t p/tree/deep/a .ciro-changes");
