@@ -20,7 +20,8 @@ MINUTES=60
 SEED=${CIRO_TEST_SEED:-$((RANDOM * 32768 + RANDOM))}
 DIR=$ROOT/run/soak
 PROFILE=debug
-PACKAGES=(aiohttp==3.14.5 cloudpickle==3.1.3 cryptography==51.0.1 tqdm==4.70.2 typing_extensions==4.16.0 uv==0.14.1)
+PACKAGES=(aiohttp==3.14.5 cloudpickle==3.1.3 cryptography==51.0.1 tqdm==4.70.2 typing_extensions==4.16.0 uv==0.14.1
+  packaging==26.4 pyyaml==6.0.5 tomli-w==1.2.0)
 CLIENT='' # the pid of the Python program while it runs
 
 while [ $# -gt 0 ]; do
