@@ -1,65 +1,93 @@
-"""The variables of a run's command, and its virtual environment."""
+"""The variables of a run's command."""
 
 from __future__ import annotations
 
 import atexit
 import contextlib
-import glob
 import json
 import os
 import shutil
 import sys
 
-from .plan import HOME, SECRETS, SITE, TEMPORARY, Plan, Python
+from . import interpreter
+from .interpreter import VERSION
+from .plan import HOME, SECRETS, TEMPORARY, Installed, Plan, Python, Recipe
 
-_VERSION = f"{sys.version_info[0]}.{sys.version_info[1]}"
 _SOCKET_PATH_MAX = 107
 _GPUS = "CUDA_VISIBLE_DEVICES"
-# Python brings pip as a wheel, which runs as it is. Debian keeps it in the second place.
-_PIP_WHEELS = (f"{os.path.dirname(os.__file__)}/ensurepip/_bundled/pip-*.whl", "/usr/share/python-wheels/pip-*.whl")
 
 
 class Unsuitable(Exception):
     """The worker cannot run what the client has sent."""
 
 
-def prepare(plan: Plan, files: str, outputs: str, project: str) -> dict[str, str]:
-    """Creates the directories that the variables name."""
+def base_variables(plan: Plan, outputs: str) -> dict[str, str]:
+    """Without those of the user. Creates the directories that they name."""
     scratch = os.path.dirname(outputs)
-    variables = dict(os.environ)
-    secrets = json.loads(variables.pop(SECRETS, "{}"))
-    # The job types of functions set it, and a local run does not have it.
-    variables.pop("PYTHONHASHSEED", None)
-    variables.update(_directories(scratch, outputs), PYTHONDONTWRITEBYTECODE="1")
+    # The job types of functions set the second, and a local run does not have it.
+    variables = {name: value for name, value in os.environ.items() if name not in (SECRETS, "PYTHONHASHSEED")}
+    variables.update(_directories(scratch, outputs), PATH=variables.get("PATH", os.defpath))
+    # A worker of 0.7.0, which gives no own view, would return the bytecode.
+    if not has_own_view(scratch):
+        variables["PYTHONDONTWRITEBYTECODE"] = "1"
     if plan["terminal"]:
         variables["TERM"] = "xterm-256color"
+    return variables
+
+
+def check_python(plan: Plan, recipe: Recipe | None) -> None:
+    here = f"Python {VERSION} on {os.uname().machine}"
+    gets_another = recipe and (recipe["python"] or recipe["conda"])
+    if plan["python"] and plan["python"]["needs"] not in ("", here) and not gets_another:
+        advice = "choose an image with that version, or add --no-packages to use the image's own packages"
+        raise Unsuitable(f"the packages need {plan['python']['needs']}, but this is {here}: {advice}")
+
+
+def prepare(plan: Plan, installed: Installed, scratch: str, project: str) -> dict[str, str]:
+    """Makes the run's Python, and returns all variables of the command."""
+    variables = dict(installed.variables)
     if plan["python"]:
-        venv, site = os.path.join(scratch, ".ciro-venv"), os.path.join(files, SITE)
-        _make_venv(plan["python"], venv, site, project)
-        if has_own_view(scratch):
-            _let_renames_cross_mounts(venv)
-        variables["VIRTUAL_ENV"] = venv
-        variables["PATH"] = f"{venv}/bin:{site}/bin:{variables.get('PATH', os.defpath)}"
-    elif not shutil.which("python"):
-        variables["PATH"] = f"{variables.get('PATH', os.defpath)}:{_with_name_python(scratch)}"
-    if not _can_compile():
+        variables.update(_with_python(plan["python"], installed, scratch, project))
+    if not shutil.which("python", path=variables["PATH"]):
+        variables["PATH"] += f":{_with_name_python(scratch)}"
+    python = shutil.which("python", path=variables["PATH"]) or sys.executable
+    if not interpreter.can_compile(python, _version_of(python), variables["PATH"]):
         variables.setdefault("TORCH_DISABLE_NATIVE_JIT", "1")
-    variables.update({**plan["env"], **secrets})
+    variables.update({**plan["env"], **json.loads(os.environ.get(SECRETS, "{}"))})
     if os.environ.get(_GPUS) and _GPUS in plan["env"]:
         variables[_GPUS] = _of_own_gpus(plan["env"][_GPUS], os.environ[_GPUS].split(","))
-    return {**variables, "CIRO_PATH": variables.get("PATH", os.defpath)}
+    return {**variables, "CIRO_PATH": variables["PATH"]}
+
+
+def _with_python(wanted: Python, installed: Installed, scratch: str, project: str) -> dict[str, str]:
+    path = [os.path.normpath(os.path.join(project, it)) for it in wanted["paths"]]
+    base = os.path.join(scratch, ".ciro-venv")
+    if python := installed.python:
+        # Scripts may name the project's own environment. A worker with an own view does not return it.
+        if wanted["place"] and has_own_view(scratch):
+            base = os.path.join(project, wanted["place"])
+        packages: str | None = interpreter.make_venv(wanted, python, _version_of(python), base, path, installed.sites)
+        # With these, `uv run` takes the environment as it is.
+        variables = {"VIRTUAL_ENV": base, "UV_PROJECT_ENVIRONMENT": base, "UV_NO_SYNC": "1"}
+    else:
+        packages = interpreter.make_user_site(installed.variables["CONDA_PREFIX"], base, path, installed.sites)
+        variables = {"PYTHONUSERBASE": base}
+    if packages and has_own_view(scratch):
+        interpreter.let_renames_cross_mounts(packages)
+    # A hard link would let this run change the cache from which later ones install.
+    return {**variables, "UV_LINK_MODE": "copy", "PATH": f"{base}/bin:{installed.variables['PATH']}"}
+
+
+def _version_of(python: str) -> str:
+    """The name of each Python that a run can get ends with it."""
+    program = os.path.realpath(python)
+    return VERSION if program == os.path.realpath(sys.executable) else program.rpartition("python")[2]
 
 
 def has_own_view(scratch: str) -> bool:
     """Whether this is a sandbox or a container."""
     own = os.path.join(scratch, TEMPORARY, "tmp")
     return os.path.isdir(own) and os.path.samefile(own, "/tmp")
-
-
-def _can_compile() -> bool:
-    """PyTorch compiles some of its usual kernels, and fails if it cannot."""
-    has_header = os.path.exists(f"{sys.base_prefix}/include/python{_VERSION}/Python.h")
-    return has_header and bool(shutil.which("gcc") or shutil.which("clang"))
 
 
 def _of_own_gpus(numbers: str, own: list[str]) -> str:
@@ -106,47 +134,3 @@ def _for_tmux(temporary: str) -> str:
         return temporary
     atexit.register(shutil.rmtree, directory, ignore_errors=True)
     return directory
-
-
-def _make_venv(python: Python, venv: str, site: str, project: str) -> None:
-    """Makes it by hand, because Debian ships a part of the module `venv` in a package of its own."""
-    here = f"Python {_VERSION} on {os.uname().machine}"
-    if python["needs"] not in ("", here):
-        advice = "choose an image with that version, or add --no-packages to use the image's own packages"
-        raise Unsuitable(f"the packages need {python['needs']}, but this is {here}: {advice}")
-    program = os.path.realpath(sys.executable)
-    packages = os.path.join(venv, "lib", f"python{_VERSION}", "site-packages")
-    os.makedirs(packages)
-    os.mkdir(os.path.join(venv, "bin"))
-    os.symlink("lib", os.path.join(venv, "lib64"))
-    # Packages such as JupyterLab look for their other files below `sys.prefix`.
-    for name in ("share", "etc"):
-        os.symlink(os.path.join(site, name), os.path.join(venv, name))
-    for name in ("python", "python3", f"python{_VERSION}"):
-        os.symlink(program, os.path.join(venv, "bin", name))
-    with open(os.path.join(venv, "pyvenv.cfg"), "w") as file:
-        file.write(f"home = {os.path.dirname(program)}\ninclude-system-site-packages = false\n")
-
-    own = [os.path.normpath(os.path.join(project, path)) for path in python["paths"]]
-    of_image = [path for path in sys.path if python["keeps_image_packages"] and path.endswith("-packages")]
-    with open(os.path.join(packages, "ciro.pth"), "w") as file:
-        file.writelines(f"import sys; sys.path.append({path!a})\n" for path in own)
-        file.writelines(f"import site; site.addsitedir({path!a})\n" for path in [site, *of_image])
-    _add_pip(venv, packages)
-
-
-def _let_renames_cross_mounts(venv: str) -> None:
-    packages = os.path.join(venv, "lib", f"python{_VERSION}", "site-packages")
-    shutil.copyfile(os.path.join(os.path.dirname(__file__), "renames.py"), os.path.join(packages, "_ciro_renames.py"))
-    with open(os.path.join(packages, "_ciro_renames.pth"), "w") as file:
-        file.write("import _ciro_renames; _ciro_renames.install()\n")
-
-
-def _add_pip(venv: str, packages: str) -> None:
-    """It installs into the run's environment. A pip among the run's own packages comes first."""
-    wheels = [path for pattern in _PIP_WHEELS for path in glob.glob(pattern)]
-    with open(os.path.join(packages, "pip.pth"), "w") as file:
-        file.writelines(f"{path}\n" for path in wheels[:1])
-    for name in ("pip", "pip3"):
-        with open(os.open(os.path.join(venv, "bin", name), os.O_WRONLY | os.O_CREAT, 0o755), "w") as file:
-            file.write('#!/bin/sh\nexec "${0%/*}/python" -m pip "$@"\n')

@@ -184,6 +184,13 @@ def _with_line_feeds(source: os.DirEntry[str]) -> bytes:
     return b"" if b"\0" in text else text.replace(b"\r\n", b"\n")
 
 
+def list_as_sent(outputs: str, names: list[str]) -> None:
+    """The worker then saves these files only if they change."""
+    about = {name: os.stat(os.path.join(outputs, name)) for name in names}
+    with open(os.path.join(outputs, SENT), "ab") as listed:
+        listed.writelines(_record(name, it.st_size, it.st_mtime_ns) for name, it in about.items())
+
+
 def _record(name: str, size: int, modified_ns: int) -> bytes:
     return b"%d %d %b\0" % (size, modified_ns, os.fsencode(name))
 

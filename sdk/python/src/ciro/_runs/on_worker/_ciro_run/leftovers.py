@@ -14,27 +14,35 @@ from .names import some
 from .plan import DATA, HOME, PROJECT, is_private
 
 
-def notes_on(files: str, outputs: str, own_names: set[str], own_links: Iterable[str], has_own_view: bool) -> list[str]:
-    """`own_names` were beside `outputs` before the command, and the runner has made `own_links` below it."""
+def notes_on(
+    files: str, outputs: str, own_names: set[str], own_links: Iterable[str], has_own_view: bool, venv: str | None
+) -> list[str]:
+    """`own_names` were beside `outputs` before the command. The runner has made `own_links` below it, and `venv`."""
     ours = {os.path.join(outputs, name) for name in (f"{HOME}/.cache", f"{PROJECT}/.git", *own_links)}
-    private, links, moved = _tidy(files, outputs, ours, has_own_view)
+    private, links, moved, environments = _tidy(files, outputs, ours, has_own_view)
+    made = [
+        _shown(it, outputs) for it in environments if not (venv and os.path.exists(venv) and os.path.samefile(it, venv))
+    ]
     above = [name for name in os.listdir(os.path.dirname(outputs)) if name not in own_names and name[0] != "."]
     found = {
         "these have private names, and were not saved": private,
         "these links lead out of the run's directory, and were not saved": links,
         "these are links to data files, and were not saved; `cp -L` copies the bytes": moved,
+        "these are environments, and were not saved": made,
         "these were more than one directory above the project, and were not saved": above,
     }
     return [f"{what}: {some(sorted(names))}" for what, names in found.items() if names]
 
 
-def _tidy(files: str, outputs: str, ours: set[str], has_own_view: bool) -> tuple[list[str], list[str], list[str]]:
-    """Returns the private names, the links that lead elsewhere, and the links to data that the command has made."""
-    private, links, moved = [], [], []
+def _tidy(files: str, outputs: str, ours: set[str], has_own_view: bool) -> tuple[list[str], ...]:
+    """Returns the private names, the links that lead elsewhere, the links to data, and the environments."""
+    private, links, moved, environments = [], [], [], []
     shared, inside = f"{files}/.ciro-", os.path.realpath(outputs) + "/"
     for entry in (entry for entry in entries_below(outputs) if entry.path not in ours):
         if is_private(entry.name):
             private.append(_shown(entry.path, outputs))
+        elif _is_environment(entry, outputs):
+            environments.append(entry.path)
         elif entry.is_symlink():
             target = os.readlink(entry.path)
             if target.startswith(shared):
@@ -49,7 +57,15 @@ def _tidy(files: str, outputs: str, ours: set[str], has_own_view: bool) -> tuple
                 moved.append(_shown(entry.path, outputs))
         elif not entry.is_file() and not entry.is_dir():
             _remove(entry.path)
-    return private, links, moved
+    return private, links, moved, environments
+
+
+def _is_environment(entry: os.DirEntry[str], outputs: str) -> bool:
+    """As in `src/blobs/outputs/omitted.rs`."""
+    if not entry.is_dir(follow_symlinks=False) or is_second_name(entry.path, outputs):
+        return False
+    is_top = entry.path in (os.path.join(outputs, PROJECT), os.path.join(outputs, HOME))
+    return not is_top and any(os.path.lexists(f"{entry.path}/{mark}") for mark in ("pyvenv.cfg", "conda-meta"))
 
 
 def _is_data_below_overlay(link: str, files: str, outputs: str) -> bool:
@@ -71,13 +87,14 @@ def note_on_temporary(temporary: str, shown_as: str) -> list[str]:
 
 
 def entries_below(root: str) -> Iterator[os.DirEntry[str]]:
-    """Enters no link, and no directory with a private name, and the project only under its usual name."""
+    """Enters no link, environment or directory with a private name, and the project only under its usual name."""
     directories = [root]
     while directories:
         with contextlib.suppress(OSError):
             for entry in os.scandir(directory := directories.pop()):
                 yield entry
                 is_entered = entry.is_dir(follow_symlinks=False) and not is_private(entry.name)
+                is_entered = is_entered and entry.name != ".pixi" and not _is_environment(entry, root)
                 if is_entered and not (directory == root and is_second_name(entry.path, root)):
                     directories.append(entry.path)
 

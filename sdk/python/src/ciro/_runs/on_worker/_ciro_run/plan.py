@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypedDict
+from typing import NamedTuple, TypedDict
 
 # Shared files. The paths in the trees of code and data are those below `outputs`.
 RUNNER = ".ciro-packages"
@@ -12,6 +12,8 @@ CODE = ".ciro-code"
 DATA = ".ciro-data-layer-"
 # JSON: the names of the code's files, each with its time of modification in nanoseconds, the oldest first.
 TIMES = ".ciro-times"
+# JSON: a `Recipe`. It is absent if the worker installs nothing.
+RECIPE = ".ciro-recipe"
 # The file on the client's standard input.
 INPUT = ".ciro-input"
 
@@ -62,6 +64,59 @@ class Python(TypedDict):
     # Directories for `sys.path`, below the project.
     paths: list[str]
     keeps_image_packages: bool
+    # Where the client's project has it, such as .venv. Empty if that is elsewhere.
+    place: str
+
+
+class Conda(TypedDict):
+    # The text of an environment.yml, and its directory below the project.
+    file: str
+    directory: str
+    variables: dict[str, str]
+    # Changes with the project's files that it installs. Empty if it installs none.
+    stamp: str
+
+
+class Pixi(TypedDict):
+    # Below the project.
+    manifest: str
+    environment: str
+    # Changes with the manifest, its lock, and the project's files that it installs.
+    stamp: str
+
+
+class Build(TypedDict):
+    """A package of the project with compiled code."""
+
+    directory: str
+    is_editable: bool
+    # For a build that would ask git, which has no history on a worker.
+    version: str
+    stamp: str
+
+
+class Recipe(TypedDict):
+    """What the worker installs, in this order. At most one of the first three is set."""
+
+    conda: Conda | None
+    pixi: Pixi | None
+    # Such as "3.12", if the worker lacks that version.
+    python: str
+    # The texts of two pylock.toml, or empty: the packages with wheels, and those to build.
+    wheels: str
+    sources: str
+    builds: list[Build]
+
+
+class Installed(NamedTuple):
+    """What a run has after its recipe."""
+
+    # The Python for its virtual environment. None if conda or pixi has made the environment.
+    python: str | None
+    # The directories with packages. An earlier one wins.
+    sites: list[str]
+    # Those of the command, with the environment of conda or pixi activated.
+    variables: dict[str, str]
 
 
 class Head(TypedDict):
