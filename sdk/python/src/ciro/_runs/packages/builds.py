@@ -1,0 +1,59 @@
+"""The project's own packages that have compiled code. A worker builds them, and this machine cannot."""
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+from pathlib import Path
+
+from ..._errors import CiroError
+from ..._functions.packages import cache
+from ..._functions.packages.requirements import text_of
+from ..on_worker._ciro_run.plan import Build
+from .installation import Installation
+
+_COMPILES = {
+    "setup.py": re.compile(r"ext_modules|cythonize|rust_extensions|cffi_modules|skbuild"),
+    "pyproject.toml": re.compile(r"ext-modules|build-backend\s*=\s*.(maturin|scikit_build_core|mesonpy)"),
+}
+# An editable package has these from its source, or does not need them.
+_NOT_BUILT = (".py", ".ipynb", ".md", ".rst", ".sh", ".yaml", ".yml", ".json", ".csv")
+
+
+def is_compiled(directory: Path) -> bool:
+    return any(
+        (directory / name).is_file() and sign.search(text_of(directory / name)) for name, sign in _COMPILES.items()
+    )
+
+
+def build_of(directory: Path, root: Path, cwd: Path, sources: Sequence[Path], here: Installation) -> Build:
+    """It is editable if it is that here. Otherwise it is if the command would find its source first."""
+    package = next((it for it in here.packages.values() if it.source and Path(it.source) == directory), None)
+    is_editable = bool(package.paths) if package else cwd.is_relative_to(directory)
+    return {
+        "directory": directory.relative_to(root).as_posix(),
+        "is_editable": is_editable,
+        "version": package.version if package else "0",
+        "stamp": stamp_of(directory, sources, is_editable),
+    }
+
+
+def stamp_of(directory: Path, sources: Iterable[Path], is_editable: bool) -> str:
+    """Changes with each file that may go into the installed package."""
+    files = [path for path in sources if path.is_relative_to(directory)]
+    if is_editable and is_compiled(directory):
+        files = [path for path in files if path.name == "setup.py" or path.suffix not in _NOT_BUILT]
+    elif is_editable:
+        files = [path for path in files if path.name in ("setup.py", "setup.cfg", "pyproject.toml", "requirements.txt")]
+    about = {str(path): path.stat() for path in files}
+    return cache.key({path: [it.st_size, it.st_mtime_ns] for path, it in about.items()})
+
+
+def check_sent(directories: Collection[Path], root: Path, sources: Sequence[Path]) -> None:
+    """For workers that build nothing. A client on Linux may send the modules that it has compiled in place."""
+    for directory in directories:
+        if not any(path.suffix == ".so" and path.is_relative_to(directory) for path in sources):
+            name = directory.relative_to(root.parent).as_posix()
+            hint = (
+                "A worker builds it in a sandbox or a container with a network, without --send-packages. "
+                "Otherwise name a wheel that you have built on Linux with `pip wheel`."
+            )
+            raise CiroError("packages", f"the package in {name} has compiled code, and would have to be built", hint)

@@ -1,0 +1,70 @@
+"""Finds a project's manifest for pixi, which makes the run's environment on the worker. Nothing is resolved here."""
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+from ..._errors import CiroError
+from ..._functions.packages import cache
+from ..._functions.packages.requirements import has_table, text_of
+from .. import own_settings
+from ..on_worker._ciro_run.plan import Pixi
+from . import builds
+
+_PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+
+
+def find_manifest(directories: Sequence[Path]) -> Path | None:
+    for directory in directories:
+        if (directory / "pixi.toml").is_file():
+            return directory / "pixi.toml"
+        if (directory / "pyproject.toml").is_file() and has_table(directory / "pyproject.toml", r"tool\.pixi"):
+            return directory / "pyproject.toml"
+    return None
+
+
+def recipe_of(manifest: Path, root: Path, command: Sequence[str], sources: Sequence[Path], platform: str) -> Pixi:
+    document = own_settings.parse(text_of(manifest), manifest)
+    tables = document if manifest.name == "pixi.toml" else document["tool"]["pixi"]
+    _check_platform(manifest, tables, _PLATFORMS.get(platform, f"linux-{platform}"))
+    files = [text_of(path) for path in (manifest, manifest.with_name("pixi.lock")) if path in sources]
+    local = [((manifest.parent / it["path"]).resolve(), bool(it.get("editable"))) for it in _from_paths(tables)]
+    stamps = [builds.stamp_of(path, sources, is_editable) for path, is_editable in local]
+    return {
+        "manifest": manifest.relative_to(root).as_posix(),
+        "environment": _environment_of(command, tables),
+        "stamp": cache.key(files, stamps),
+    }
+
+
+def _check_platform(manifest: Path, tables: dict[str, Any], platform: str) -> None:
+    """`pixi init` lists only the platform on which it ran."""
+    listed = (tables.get("workspace") or tables.get("project") or {}).get("platforms", [])
+    if platform not in str(listed):
+        detail = f"{manifest.name} does not list the workers' platform, {platform}"
+        raise CiroError("packages", detail, f"Add it with: pixi workspace platform add {platform}")
+
+
+def _from_paths(table: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """The dependencies that name a path."""
+    for value in table.values():
+        if isinstance(value, dict) and isinstance(value.get("path"), str):
+            yield value
+        elif isinstance(value, dict):
+            yield from _from_paths(value)
+
+
+def _environment_of(command: Sequence[str], tables: dict[str, Any]) -> str:
+    """That of `pixi run -e`, else the active one, else the only one with the task."""
+    typed = re.match(r"pixi r(?:un)?(?: -\S+)*? (?:-e|--environment)[ =](\S+)", " ".join(command))
+    if named := typed[1] if typed else os.environ.get("PIXI_ENVIRONMENT_NAME"):
+        return named
+    task = next((word for word in command[2:] if not word.startswith("-")), "") if command[0] == "pixi" else ""
+    features = {name for name, it in tables.get("feature", {}).items() if task in it.get("tasks", {})}
+    with_task = []
+    for name, environment in tables.get("environments", {}).items():
+        listed = environment.get("features", []) if isinstance(environment, dict) else environment
+        with_task += [name] if features.intersection(listed) else []
+    return with_task[0] if len(with_task) == 1 and task not in tables.get("tasks", {}) else "default"
