@@ -16,7 +16,7 @@ import pytest
 from conftest import PYTHON_IMAGE, ROOT, running, until
 
 from ciro import CiroError, Client, JobFailed, Url
-from ciro._functions.packages import bundle, installed
+from ciro._functions.packages import bundle, installed, packed
 
 
 def wheel(directory, name, version, source="", needs=(), entry_points=""):
@@ -39,9 +39,10 @@ def publish(index, name, *versions, **options):
 def sent(*wanted):
     """All bytes that workers would get, and the versions among them."""
     (archive,) = [path for path, _ in bundle.prepare(wanted, "x86_64").files]
-    with tarfile.open(archive) as tar:
+    with packed.opened(archive) as file, tarfile.open(fileobj=file) as tar:
         names = [name.removesuffix(".dist-info") for name in tar.getnames() if name.endswith(".dist-info")]
-    return archive.read_bytes(), names
+        file.seek(0)
+        return file.read(), names
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ from ciro._runs import command_line, digests, gpu_variable, parcel, placement, s
 from ciro._runs.directory import drafts_in, place, record_in
 from ciro._runs.money import Funds
 from ciro._runs.own_view import Lab
+from ciro._runs.packages import home
 from ciro._runs.screen import Filter, plain
 from ciro._runs.unpacking import Draft
 
@@ -169,18 +170,25 @@ def test_the_variable_of_gpus_may_name_only_those_of_a_run_with_its_own_view(roo
     assert "none with the number 2" in capsys.readouterr().err
 
 
-def test_another_python_than_our_own_is_refused(tmp_path):
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "other"], check=True)
-    command_line.check_python(sys.executable)
-    with pytest.raises(CiroError, match="install ciro in it"):
-        command_line.check_python(str(tmp_path / "other/bin/python"))
+def test_the_python_of_a_run_is_the_named_or_the_active_one_and_no_other(tmp_path, monkeypatch):
+    other = tmp_path / "other"
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", other], check=True)
+    monkeypatch.delenv("VIRTUAL_ENV", raising=False)
+    monkeypatch.delenv("CONDA_PREFIX", raising=False)
+    assert home.find(str(other / "bin/pytest"), None).is_at(other) and home.find("python", None).is_at(sys.prefix)
+    monkeypatch.setenv("PATH", f"{other}/bin")
+    with pytest.raises(CiroError, match="Activate the project's environment"):
+        home.check_program("python", home.find("python", None))
+    monkeypatch.setenv("VIRTUAL_ENV", str(other))
+    home.check_program("python", found := home.find("python", None))
+    assert found.is_at(other)
 
 
 def test_unchanged_files_are_read_once_and_any_change_is_seen(root, monkeypatch):
     def digests_and_reads():
         pieces = [
             it
-            for it in parcel.pieces_of(selection.select(root, [], [], [], True, Lab()), [], 1 << 30)
+            for it in parcel.pieces_of(selection.select(root, [], [], [], True, Lab()), None, 1 << 30)
             if "data" in it.name
         ]
         unread = [piece for piece in pieces if not piece.recall()]
@@ -215,7 +223,7 @@ def test_drawn_data_is_cut_into_pieces_that_a_job_can_have(draw):
         for number, size in enumerate(sizes):
             top = f"project/{draw.randrange(draw.choice([1, 200]))}/data"
             files.data.setdefault(top, []).append(entry(f"{top}/{number}", size))
-        pieces = parcel.pieces_of(files, [], 2 << 30)
+        pieces = parcel.pieces_of(files, None, 2 << 30)
         assert len(pieces) <= 512 and sum(piece.is_archive for piece in pieces) <= 61
         sent = sorted(it.name for piece in pieces[1:] for it in piece.entries)
         assert sent == sorted(it.name for tree in files.data.values() for it in tree)
@@ -324,12 +332,23 @@ def placed(types, **wishes):
     return placement.place([{"type": name, "offers": it} for name, it in types.items()], placement.Wishes(**wishes))
 
 
+def test_a_run_goes_only_to_gpus_that_its_pytorch_has_kernels_for():
+    def gpu(model, capability):
+        return offer(gpu_model=model, compute_capability=capability, cuda_version="12.8")
+
+    able = placed({COMMAND: [gpu("GTX 1080", "6.1"), gpu("RTX 5090", "12.0")]})
+    old = placement.with_torch(able, {"version": "2.7.1", "cuda": "12.6"})
+    new = placement.with_torch(able, {"version": "2.10.0", "cuda": "12.8"})
+    assert [it["gpu_model"] for it in old.offers] == [old.resources["gpu_model"]] == ["GTX 1080"]
+    assert [it["gpu_model"] for it in new.offers] == ["RTX 5090"] and "gpu_model" not in new.resources
+
+
 def test_a_run_gets_a_type_with_a_network_if_one_fits_and_less_if_no_worker_is_large():
     containers = [offer(images=["docker.io/library/python"], cpus=2, gpus=2)]
     assert placed({"container": containers, COMMAND: [offer()]}).type() == COMMAND
     found = placed({"container": containers, COMMAND: [offer()]}, gpus=2)
     assert (found.image, found.resources, found.is_reduced) == (
-        placement.IMAGE,
+        f"docker.io/library/python:3.{sys.version_info.minor}",
         {"cpus": 2, "ram_mb": 12288, "gpus": 2},
         True,
     )

@@ -54,10 +54,11 @@ class Uploads:
                 await self._send(file, sha256, size)
         return {"sha256": sha256, "size": size}
 
-    async def upload_known(self, path: Path, sha256: str) -> None:
-        """Reads the file only if the cluster lacks it."""
-        with path.open("rb") as file:
-            await self._send(file, sha256, file.seek(0, io.SEEK_END))
+    async def upload_known(self, opened: Callable[[], IO[bytes]], sha256: str, size: int) -> None:
+        """Opens the file only if the cluster lacks it."""
+        if not (await self._transport.call("POST", f"/files/{sha256}/upload", {"size": size}))["stored"]:
+            with await asyncio.to_thread(opened) as file:
+                await self._send(file, sha256, size)
 
     async def _check_size(self, size: int) -> None:
         """Refuses what is too large for the cluster, before all of it is packed and read for its digest."""

@@ -37,7 +37,8 @@ def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
     add("--include", action="append", default=[], metavar="PATH", help="send this, even if ignored or with a key")
     add("--exclude", action="append", default=[], metavar="PATTERN", help="leave this out, as .ciroignore does")
     add("-r", "--requirements", action="append", default=[], type=Path, metavar="FILE", help="the list of packages")
-    add("--no-packages", action=_Switch, help="send no packages, as for an image that has them")
+    add("--no-packages", action=_Switch, help="install no packages, as for an image that has them")
+    add("--send-packages", action=_Switch, help="install them here and upload them, for workers without internet")
     add("--env", action="append", default=[], type=_variable, metavar="NAME[=VALUE]", help="set or pass it on")
     add("--secret", action="append", default=[], type=_secret, metavar="NAME", help="pass on your variable NAME")
     add("--without", action="append", default=[], metavar="NAME|PATH", help="run without this variable or path")
@@ -163,7 +164,14 @@ def options_of(given: argparse.Namespace) -> launch.Options:
     return launch.Options(
         command=command,
         wishes=Wishes(
-            given.gpus or 0, given.cpus, given.memory, bool(given.trusted), given.image, given.type, needs_ssh
+            given.gpus or 0,
+            given.cpus,
+            given.memory,
+            bool(given.trusted),
+            given.image,
+            given.type,
+            needs_ssh,
+            may_install=not given.send_packages and not given.no_packages,
         ),
         name=given.name,
         timeout_secs=given.timeout,
@@ -171,7 +179,7 @@ def options_of(given: argparse.Namespace) -> launch.Options:
         names_gpus=given.gpus is not None,
         wanted=Wanted(dict(given.env), dict(given.secret), given.data, given.include, given.exclude, given.without),
         requirements=given.requirements,
-        sends_packages=not given.no_packages,
+        has_packages=not given.no_packages,
         needs=given.needs,
         has_fresh_cache=bool(given.fresh_cache),
         earlier=given.earlier,

@@ -21,7 +21,7 @@ from .._results import Download
 from .._transport import Transport
 from .._uploads import digest_of
 from .on_worker._ciro.settings import CONTEXT
-from .packages import bundle
+from .packages import bundle, packed
 
 Item = dict[str, Any]
 FUNCTION = ".ciro-function"
@@ -74,7 +74,7 @@ async def with_runner_of(transport: Transport, shared: dict[str, Item], wanted: 
         return wanted
     cached = bundle.find_cached(old["sha256"])
     try:
-        with cached.open("rb") if cached else await download(transport, old) as file, path.open("rb") as new:
+        with packed.opened(cached) if cached else await download(transport, old) as file, packed.opened(path) as new:
             is_equal = await asyncio.to_thread(lambda: _packages_in(file) == _packages_in(new))
     except (ApiError, VerificationError, tarfile.TarError):
         return wanted

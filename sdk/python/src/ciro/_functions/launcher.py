@@ -35,7 +35,7 @@ from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
 from .options import FunctionOptions, has_one_log, is_checked, is_compared, price_within
 from .outages import Outages
-from .packages import bundle, choice, gpus
+from .packages import bundle, choice, gpus, packed
 from .repeats import Mark
 from .results import written
 from .results.origin import Origin
@@ -317,7 +317,7 @@ class Launcher:
 
     async def _store_package(self, path: Path, item: Item) -> None:
         async def send() -> Item:
-            await self._uploads.upload_known(path, item["sha256"])
+            await self._uploads.upload_known(lambda: packed.opened(path), item["sha256"], item["size"])
             return {"sha256": item["sha256"], "size": item["size"]}
 
         await self._known.once(item["sha256"], send)

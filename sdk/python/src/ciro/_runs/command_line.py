@@ -4,7 +4,6 @@ import itertools
 import os
 import re
 import shutil
-import subprocess
 import sys
 import sysconfig
 from collections.abc import Sequence
@@ -12,13 +11,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from .._errors import CiroError
+from . import uv_run
 from .own_view import BOTH_FIXES, Lab
+from .packages.home import PYTHON, is_in_environment
 from .references import is_written
 from .screen import say
 from .selection import Data
+from .uv_run import UvRun
 
 _ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
-_PYTHON = re.compile(r"python[\d.]*(\.exe)?")
 # Every worker has its own.
 _OF_SYSTEM = re.compile(r"/+(|(dev|proc|sys|etc|usr|bin|sbin|lib|lib64)(/.*)?|tmp/?)")
 _TEMPORARY = re.compile(r"(/var)?/tmp/[^/].*")
@@ -29,35 +30,28 @@ _PLAIN_PATH = re.compile(r"/(?!opt/|work/)[\w.@+-]+/[\w.@+*/-]+")
 class Command(NamedTuple):
     words: list[str]
     env: dict[str, str]
-    # It began with `uv run`, so its `python` is the project's.
-    was_for_uv: bool
+    # Set if it began with `uv run`.
+    uv: UvRun | None
 
 
 def parse(typed: Sequence[str]) -> Command:
-    """A leading NAME=value sets a variable, and a leading `uv run` is dropped."""
+    """A leading NAME=value sets a variable, and a leading `uv run` only chooses the packages."""
     words = list(typed)
     env: dict[str, str] = {}
     while words and (assignment := _ASSIGNMENT.fullmatch(words[0])):
         if env.setdefault(assignment[1], assignment[2]) != assignment[2]:
             raise CiroError("usage", f"the command gives {assignment[1]} two values", "Leave one of them out.")
         del words[0]
-    was_for_uv = words[:2] == ["uv", "run"]
-    if was_for_uv:
-        words = _without_uv(words[2:])
+    uv = None
+    if words[:2] == ["uv", "run"]:
+        uv, words = uv_run.parse(words[2:])
+    if words[1:2] == ["run"] and words[0] in ("conda", "mamba", "micromamba"):
+        hint = "Activate that environment, and leave these words out."
+        raise CiroError("usage", f"a worker has no named environments for `{words[0]} run`", hint)
     if not words:
         raise CiroError("usage", "the command is missing", "For example: ciro run python train.py")
     _check_program(words[0])
-    return Command(words, env, was_for_uv)
-
-
-def _without_uv(words: list[str]) -> list[str]:
-    if words[:1] in (["-m"], ["--module"]):
-        return ["python", "-m", *words[1:]]
-    if words and words[0].startswith("-"):
-        raise CiroError(
-            "usage", f"{words[0]} is an option of `uv run`, which is dropped", "Leave it out, or use -r FILE."
-        )
-    return ["python", *words] if words and words[0].endswith(".py") else words
+    return Command(words, env, uv)
 
 
 def _check_program(program: str) -> None:
@@ -71,33 +65,16 @@ def _check_program(program: str) -> None:
 
 def check_script(words: Sequence[str]) -> None:
     """A typing error would cost an upload and a wait."""
-    if len(words) < 2 or not (_PYTHON.fullmatch(words[0]) or words[0] in ("bash", "sh")):
+    if len(words) < 2 or not (PYTHON.fullmatch(words[0]) or words[0] in ("bash", "sh")):
         return
     if re.fullmatch(r"[\w.][\w./-]*\.(py|sh)", words[1]) and not os.path.exists(words[1]):
         raise CiroError("usage", f"there is no file {words[1]} in {Path.cwd()}")
 
 
-def check_python(program: str) -> None:
-    """The packages and the version of Python are those of this process."""
-    found = shutil.which(program) if _PYTHON.fullmatch(os.path.basename(program)) else None
-    versions = ("python", "python3", f"python3.{sys.version_info.minor}")
-    if not found and _PYTHON.fullmatch(program) and program not in versions:
-        raise CiroError("other_python", f"ciro runs with {versions[-1]}, and not with {program}", "Write: python")
-    if found and not _is_own_program(found) and _prefix_of(found) != os.path.realpath(sys.prefix):
-        detail = f"{program} is {found}, but ciro runs with {sys.executable}, whose packages it would send"
-        hint = "Activate the project's environment, and install ciro in it: python -m pip install ciro_client-*.whl"
-        raise CiroError("other_python", detail, hint)
-
-
 def _is_own_program(path: str) -> bool:
     own = (os.path.dirname(sys.executable), sysconfig.get_path("scripts"))
-    return os.path.realpath(os.path.dirname(os.path.abspath(path))) in map(os.path.realpath, own)
-
-
-def _prefix_of(python: str) -> str:
-    """Asks the program, because it may be a shim such as pyenv's."""
-    asked = subprocess.run([python, "-c", "import sys; print(sys.prefix)"], capture_output=True, text=True)
-    return os.path.realpath(asked.stdout.strip())
+    directory = os.path.realpath(os.path.dirname(os.path.abspath(path)))
+    return is_in_environment(path) or directory in map(os.path.realpath, own)
 
 
 class Placed(NamedTuple):
@@ -113,7 +90,7 @@ class Placed(NamedTuple):
 def place(command: Command, root: Path, data: Sequence[Data], lab: Lab) -> Placed:
     """Makes the paths in a command relative, so that they mean the same on the worker."""
     program, *arguments = command.words
-    if os.path.dirname(program) and (_is_own_program(program) or _PYTHON.fullmatch(os.path.basename(program))):
+    if os.path.dirname(program) and (_is_own_program(program) or PYTHON.fullmatch(os.path.basename(program))):
         program = program if _OF_SYSTEM.fullmatch(program) and not _is_own_program(program) else Path(program).name
     paths = _Paths(root, data, lab)
     words = [paths.in_word(*pair) for pair in itertools.pairwise(["", program.removesuffix(".exe"), *arguments])]

@@ -4,12 +4,16 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from .. import _tree
+from .._functions.packages.gpus import Torch
 from .money import Funds
 from .on_worker._ciro_run.names import some
 from .packages import RunPackages
+from .packages.torch_builds import text_of
 from .placement import Placement, Timeout, resources_text
 from .screen import counted, duration_text, say, size_text
 from .selection import MUCH_CODE_BYTES, Entry, Selection, shown
+
+_LARGE_PACKAGES_BYTES = 100 << 20
 
 
 def tell_files(root: Path, files: Selection) -> None:
@@ -38,10 +42,37 @@ def _amount(entries: Iterable[Entry]) -> str:
 
 
 def tell_packages(site: RunPackages | None) -> None:
-    if site and site.files:
-        say(f"packages: {site.count} ({size_text(sum(item['size'] for _, item in site.files))}), from {site.origin}")
+    if not site or not (site.files or site.recipe):
+        return say("packages: none")
+    sent_bytes = sum(item["size"] for _, item in site.files)
+    steps = _steps_on_worker(site)
+    if not steps:
+        say(f"packages: {site.count} ({size_text(sent_bytes)}), from {site.origin}")
     else:
-        say("packages: none are sent")
+        sent = f"; {site.count} ({size_text(sent_bytes)}) go from here" * bool(site.count)
+        say(f"packages: from {site.origin}. The worker installs {', and '.join(steps)}{sent}")
+    if not site.is_for_python and sent_bytes + site.fetched_bytes > _LARGE_PACKAGES_BYTES:
+        say("if the command needs no Python, --no-packages saves that time")
+    return None
+
+
+def _steps_on_worker(site: RunPackages) -> list[str]:
+    if not (recipe := site.recipe):
+        return []
+    size = f" ({size_text(site.fetched_bytes)})" * bool(site.fetched_bytes)
+    steps = {
+        "the environment with pixi": recipe["pixi"],
+        "the environment with micromamba": recipe["conda"],
+        f"Python {recipe['python']}": recipe["python"],
+        counted(site.fetched, "package") + size: site.fetched,
+        f"a build of {some([it['directory'] + '/' for it in recipe['builds']])}": recipe["builds"],
+    }
+    return [text for text, is_needed in steps.items() if is_needed]
+
+
+def tell_torch(torch: Torch, fitting: Placement, able: Placement) -> None:
+    if fitting.workers() < able.workers():
+        say(f"only {fitting.workers()} of the {able.workers()} workers with a GPU can take {text_of(torch)}")
 
 
 def tell_terms(place: Placement, timeout: Timeout, funds: Funds) -> None:

@@ -13,8 +13,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .._errors import CiroError
-from .._functions.packages import gpus
-from .._functions.packages.bundle import VERSION
 from .._transport import Transport
 from . import (
     command_line,
@@ -35,7 +33,9 @@ from .command_line import Placed
 from .contents import Wanted
 from .money import Funds, funds_of
 from .on_worker._ciro_run.plan import RECONNECT_SECS, RUNNER, SECRETS, Plan, Python
-from .packages import RunPackages
+from .packages import RunPackages, home
+from .packages.planning import Workers
+from .packages.torch_builds import Gpu
 from .placement import Placement, Wishes
 from .screen import is_same_place, size_text
 from .selection import Selection
@@ -57,7 +57,7 @@ class Options(NamedTuple):
     names_gpus: bool
     wanted: Wanted
     requirements: list[Path]
-    sends_packages: bool
+    has_packages: bool
     # The paths of `--needs`.
     needs: list[str]
     has_fresh_cache: bool
@@ -100,7 +100,10 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         await _check_unfetched(transport)
     start = await _start_of(transport, options, cluster["closed"])
     limit = {} if options.is_preemptible else await shares.own_limit(transport)
-    place = placement.place(cluster["job_types"], options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs))
+    at_home = home.find(typed.words[0], typed.uv) if options.has_packages else home.own()
+    wishes = options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs, python=at_home.minor_version())
+    wishes = wishes._replace(may_install=wishes.may_install and lab.has_own_views)
+    place = placement.place(cluster["job_types"], wishes)
     placement.timeout(place, options.timeout_secs, funds)
     shares.check_limit(limit, place.resources)
 
@@ -109,9 +112,16 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     input_kind = "empty" if options.command is None else standard_input.kind()
     if input_kind == "sent":
         first_lines.tell_input(standard_input.size())
-    site = _packages_of(options, root, command, files, place)
+    sources = [Path(entry.path) for entry in files.code if entry.is_file()]
+    project = packages.Project(root, Path.cwd(), command.words, sources, options.requirements, at_home, typed.uv)
+    site = _packages_of(project, wishes, place) if options.has_packages else None
     first_lines.tell_packages(site)
-    pieces = parcel.pieces_of(files, site.files if site else [], cluster["max_file_bytes"], input_kind == "sent")
+    if site and site.torch and wishes.gpus:
+        able, place = place, placement.with_torch(place, site.torch)
+        first_lines.tell_torch(site.torch, place, able)
+    if site and site.recipe:
+        needs = needs or lab.needs_for([])
+    pieces = parcel.pieces_of(files, site, cluster["max_file_bytes"], input_kind == "sent")
     place = _with_cache(place, sum(piece.size for piece in pieces), files)
     start_archive = await earlier.archive_of(transport, start) if start else None
     place = _with_disk(place, pieces, start_archive.download.size if start_archive else 0)
@@ -123,7 +133,7 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     if start and not options.allows_less_data:
         earlier.check_data(start, shared)
     await parcel.upload(transport, pieces)
-    plan = _plan(options, root, command, place, site)
+    plan = _plan(options, root, command, _python_of(project, wishes, place, site))
     plan["links"] = files.links
     plan["input"] = input_kind
     if start:
@@ -131,7 +141,7 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         plan["included"] = [selection.name_of(selection.included_path(it, root), root) for it in options.wanted.include]
     submission = {
         **_fields_of_options(options),
-        **_fields_of_type(place, site, secrets),
+        **_fields_of_type(place, secrets),
         "name": name,
         "run": {"project": _cut(root.name, 255), "command": _cut(shlex.join(command.words), _LABEL_BYTES_MAX)},
         "timeout_secs": timeout.seconds,
@@ -173,8 +183,6 @@ async def _check_unfetched(transport: Transport) -> None:
 
 def _command_of(options: Options) -> command_line.Command:
     command = command_line.parse(["bash"] if options.command is None else options.command)
-    if options.sends_packages and not command.was_for_uv:
-        command_line.check_python(command.words[0])
     if not options.earlier:
         command_line.check_script(command.words)
     if not options.names_gpus and any(word.partition("=")[0] == "--gpus" for word in command.words):
@@ -206,24 +214,17 @@ async def _free_name(transport: Transport, options: Options, command: Placed) ->
     return f"{stem}-{''.join(random.choices(_NAME_LETTERS, k=5))}"
 
 
-def _packages_of(
-    options: Options, root: Path, command: Placed, files: Selection, place: Placement
-) -> RunPackages | None:
-    """None if the command gets only what the worker has."""
-    if not options.sends_packages:
-        return None
-    sources = [Path(entry.path) for entry in files.code if entry.is_file()]
-    found = packages.for_run(
-        root,
-        Path.cwd(),
-        command.words,
-        sources,
-        options.requirements,
-        has_image=options.wishes.image is not None,
-        platform=place.architecture(),
-        needs_gpu=options.wishes.gpus > 0,
+def _packages_of(project: packages.Project, wishes: Wishes, place: Placement) -> RunPackages | None:
+    """None if the command gets only what the image has."""
+    workers = Workers(
+        place.architecture(),
+        sorted(map(Gpu.of, place.offers)) if wishes.gpus else [],
+        install=wishes.may_install and place.can_install(),
+        has_image=wishes.image is not None,
+        has_python=bool(place.image) or place.type() == wishes.type_of_python(),
     )
-    return found if found.files or found.paths or not options.wishes.image else None
+    found = packages.for_run(project, workers)
+    return found if found.files or found.paths or found.recipe or not wishes.image else None
 
 
 def _with_cache(place: Placement, size: int, files: Selection) -> Placement:
@@ -265,9 +266,8 @@ def _fields_of_options(options: Options) -> dict[str, Any]:
     return fields | ({"requirements": {"workers": {"trusted": True}}} if options.wishes.trusted else {})
 
 
-def _fields_of_type(place: Placement, site: RunPackages | None, secrets: Mapping[str, str]) -> dict[str, Any]:
-    torch = site.torch if site and "gpus" in place.resources else None
-    fields = {"type": place.type(), "resources": gpus.resources_for(torch, place.architecture(), place.resources, None)}
+def _fields_of_type(place: Placement, secrets: Mapping[str, str]) -> dict[str, Any]:
+    fields = {"type": place.type(), "resources": place.resources}
     if secrets:
         fields["secrets"] = {SECRETS: json.dumps(secrets)}
     if not place.image:
@@ -276,14 +276,20 @@ def _fields_of_type(place: Placement, site: RunPackages | None, secrets: Mapping
     return fields | {"image": place.image, "entrypoint": "python3", "args": arguments, "outputs": True}
 
 
-def _plan(options: Options, root: Path, command: Placed, place: Placement, site: RunPackages | None) -> Plan:
-    python: Python | None = None
-    if site or not place.image:
-        python = {
-            "needs": f"Python {VERSION} on {place.architecture()}" if site and site.is_compiled else "",
-            "paths": site.paths if site else [],
-            "keeps_image_packages": options.wishes.image is not None,
-        }
+def _python_of(project: packages.Project, wishes: Wishes, place: Placement, site: RunPackages | None) -> Python | None:
+    if place.image and not site:
+        return None
+    prefix = Path(project.home.prefix)
+    is_inside = prefix.is_relative_to(project.root) and prefix != project.root and project.home.is_venv_of(project.root)
+    return {
+        "needs": f"Python {wishes.python} on {place.architecture()}" if site and site.is_compiled else "",
+        "paths": site.paths if site else [],
+        "keeps_image_packages": wishes.image is not None,
+        "place": prefix.relative_to(project.root).as_posix() if is_inside else "",
+    }
+
+
+def _plan(options: Options, root: Path, command: Placed, python: Python | None) -> Plan:
     has_terminal = sys.stdout.isatty() and sys.stderr.isatty() and not options.is_detached
     return {
         "command": [] if options.command is None else command.words,

@@ -15,12 +15,14 @@ from typing import IO, Any
 
 from .. import _tree
 from .._errors import ApiError, CiroError
+from .._functions.packages import packed
 from .._tasks import in_order
 from .._transport import Transport
 from .._uploads import Uploads, digest_of
 from . import screen, standard_input
 from .digests import Remembered, cache_directory
-from .on_worker._ciro_run.plan import CODE, DATA, INPUT, RUNNER, TIMES
+from .on_worker._ciro_run.plan import CODE, DATA, INPUT, RECIPE, RUNNER, TIMES
+from .packages import RunPackages
 from .selection import Entry, Selection, shown
 
 # The limits of a job's shared files, less the names of the runner, the packages, the code, its times and the input.
@@ -86,23 +88,23 @@ class Piece:
 
 
 class _Package(Piece):
-    """A file of the packages' cache, which is an archive already if it is unpacked."""
+    """An item of the packages' cache, which is an archive already if it is unpacked."""
 
     def __init__(self, path: Path, item: dict[str, Any]) -> None:
         super().__init__(item["name"], [Entry(item["name"], str(path), path.stat())], is_archive=False)
-        self.sha256, self._item = item["sha256"], item
+        self.sha256, self.size, self._item = item["sha256"], item["size"], item
 
     def item(self) -> dict[str, Any]:
         return self._item
 
+    def open(self) -> IO[bytes]:
+        return packed.opened(Path(self.entries[0].path))
 
-class _Times(Piece):
-    """An archive has no times, so that equal files are sent once."""
 
-    def __init__(self, code: Sequence[Entry]) -> None:
-        super().__init__(TIMES, [], is_archive=False)
-        files = sorted(filter(Entry.is_file, code), key=lambda entry: entry.about.st_mtime_ns)
-        self._content = json.dumps({entry.name: entry.about.st_mtime_ns for entry in files}).encode()
+class _Json(Piece):
+    def __init__(self, name: str, value: object) -> None:
+        super().__init__(name, [], is_archive=False)
+        self._content = json.dumps(value).encode()
         self.sha256, self.size = hashlib.sha256(self._content).hexdigest(), len(self._content)
 
     def open(self) -> IO[bytes]:
@@ -136,11 +138,10 @@ class _Digest:
         self._advance(len(data))
 
 
-def pieces_of(
-    selection: Selection, packages: Sequence[tuple[Path, dict[str, Any]]], file_max: int, has_input: bool = False
-) -> list[Piece]:
+def pieces_of(selection: Selection, site: RunPackages | None, file_max: int, has_input: bool = False) -> list[Piece]:
     """Reads no file. `file_max` is the cluster's limit for one file."""
-    pieces = [_runner(), _Times(selection.code), *(_Package(path, item) for path, item in packages)]
+    pieces = [_runner(), _times(selection.code), *(_Package(path, item) for path, item in (site.files if site else []))]
+    pieces += [_Json(RECIPE, site.recipe)] if site and site.recipe else []
     pieces += [_Input()] if has_input else []
     large = _largest(selection, _ITEMS_MAX - len(pieces) - 1 - _DATA_ARCHIVES_MAX)
     trees = {CODE: selection.code}
@@ -161,6 +162,12 @@ def _runner() -> Piece:
     paths = sorted(_ON_WORKER.rglob("*.py"))
     entries = [Entry(path.relative_to(_ON_WORKER).as_posix(), str(path), path.stat()) for path in paths]
     return Piece(RUNNER, entries, is_archive=True)
+
+
+def _times(code: Sequence[Entry]) -> Piece:
+    """An archive has no times, so that equal files are sent once."""
+    files = sorted(filter(Entry.is_file, code), key=lambda entry: entry.about.st_mtime_ns)
+    return _Json(TIMES, {entry.name: entry.about.st_mtime_ns for entry in files})
 
 
 def _largest(selection: Selection, most: int) -> set[str]:

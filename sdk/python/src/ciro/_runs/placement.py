@@ -9,14 +9,17 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from .._errors import CiroError
-from .._functions.job_options import COMMAND
+from .._functions.packages import gpus
 from .._functions.packages.bundle import VERSION
+from .._functions.packages.gpus import Torch
 from .money import Funds
 from .own_view import Needs
+from .packages import torch_builds
+from .packages.torch_builds import Gpu
 from .screen import counted, duration_text, size_text
 
 # It has a compiler, and the libraries that the slim one lacks.
-IMAGE = f"docker.io/library/python:{VERSION}"
+_IMAGE = "docker.io/library/python:{}"
 _TIMEOUT_SECS, _TIMEOUT_SECS_MIN = 8 * 3600, 60
 # CPUs and MiB, without and with a GPU.
 _USUAL = {False: (2, 4096), True: (4, 12288)}
@@ -41,6 +44,13 @@ class Wishes(NamedTuple):
     cpus_limit: float | None = None
     # Set if the run needs its own view of the worker.
     view: Needs | None = None
+    # The project's version of Python.
+    python: str = VERSION
+    # Whether a worker may install the packages, and that Python too.
+    may_install: bool = False
+
+    def type_of_python(self) -> str:
+        return "python" + self.python.replace(".", "_")
 
 
 class Placement(NamedTuple):
@@ -58,6 +68,12 @@ class Placement(NamedTuple):
     def architecture(self) -> str:
         return str(self.offers[0]["architecture"] or "x86_64")
 
+    def workers(self) -> int:
+        return sum(it["workers"] for it in self.offers)
+
+    def can_install(self) -> bool:
+        return all(map(_can_install, self.offers))
+
     def hourly_price(self, offer: Offer) -> float:
         prices, wanted = offer["hourly_prices"], self.resources
         rent = int(prices["per_cpu"]) * wanted["cpus"] + int(prices["per_gpu"]) * wanted.get("gpus", 0)
@@ -73,7 +89,7 @@ class Placement(NamedTuple):
 
 
 def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
-    image = full_image_name(wishes.image or IMAGE)
+    image = full_image_name(wishes.image or _IMAGE.format(wishes.python))
     offers = [{**offer, "type": it["type"], "network": it.get("network")} for it in job_types for offer in it["offers"]]
     offers = _with_python(offers, wishes, image)
     hint = "A run saves its files, so an owner must set `checkpoints = true` in the job type of their worker."
@@ -91,7 +107,7 @@ def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
         wanted = f"offers all of {', '.join(view.directories)}" if view.directories else "has a sandbox"
         offers = _keep(offers, view.are_met_by, f"no worker for it {wanted}", hint if view.directories else "")
     offers = _large_enough(offers, wishes)
-    offers = _of_one_kind([it for it in offers if it["ready"]] or offers)
+    offers = _of_one_kind([it for it in offers if it["ready"]] or offers, wishes)
     resources, is_reduced = _resources(offers, wishes)
     offers = [it for it in offers if it["cpus"] >= resources["cpus"] and it["ram_mb"] >= resources["ram_mb"]]
     return Placement(offers, image if offers[0]["images"] else None, resources, is_reduced)
@@ -112,9 +128,18 @@ def _with_python(offers: list[Offer], wishes: Wishes, image: str) -> list[Offer]
         offers = _keep(offers, lambda it: it["type"] == wishes.type, f"no worker has the type {wishes.type}", have)
     if wishes.image:
         return _keep(offers, lambda it: _allows(it["images"], image), f"no worker allows the image {image}", have)
-    hint = f"{have} Install ciro with a version of Python that they have, or use --image."
-    detail = f"no worker has Python {VERSION}, or allows the image {image}"
-    return _keep(offers, lambda it: it["type"] == COMMAND or _allows(it["images"], image), detail, hint)
+
+    def has_python(offer: Offer) -> bool:
+        can_get_it = wishes.may_install and _can_install(offer) and offer["type"].startswith("python3_")
+        return can_get_it or offer["type"] == wishes.type_of_python() or _allows(offer["images"], image)
+
+    hint = f"{have} Use a version of Python that they have, or --image."
+    return _keep(offers, has_python, f"no worker has Python {wishes.python}, or allows the image {image}", hint)
+
+
+def _can_install(offer: Offer) -> bool:
+    """That needs a network, and the cache that comes with an own view."""
+    return bool(offer.get("own_view")) and offer["network"] is not False
 
 
 def _large_enough(offers: list[Offer], wishes: Wishes) -> list[Offer]:
@@ -129,12 +154,17 @@ def _large_enough(offers: list[Offer], wishes: Wishes) -> list[Offer]:
     return _keep(offers, fits, detail, f"The largest have {have}.{later}")
 
 
-def _of_one_kind(offers: list[Offer]) -> list[Offer]:
-    """Prefers a type without a container, then one with a network, and then the most workers."""
+def _of_one_kind(offers: list[Offer], wishes: Wishes) -> list[Offer]:
+    """Prefers the type of the project's Python, then no container, then a network, and then the most workers."""
+
+    def rank(offer: Offer) -> tuple[bool, bool, bool, int]:
+        has_python = offer["type"] == wishes.type_of_python()
+        return has_python, not offer["images"], bool(offer["network"]), workers[offer["type"], offer["architecture"]]
+
     workers = collections.Counter[tuple[str, str | None]]()
     for offer in offers:
         workers[offer["type"], offer["architecture"]] += offer["workers"]
-    best = max(offers, key=lambda it: (not it["images"], bool(it["network"]), workers[it["type"], it["architecture"]]))
+    best = max(offers, key=rank)
     return [it for it in offers if (it["type"], it["architecture"]) == (best["type"], best["architecture"])]
 
 
@@ -160,6 +190,19 @@ def _for_most_workers(offers: list[Offer], cpus: float, ram_mb: int) -> dict[str
 def resources_text(cpus: float, ram_mb: int, gpus: int) -> str:
     parts = [(gpus, counted(gpus, "GPU")), (cpus, counted(cpus, "CPU")), (ram_mb, f"{ram_mb / 1024:.3g} GiB")]
     return ", ".join(text for amount, text in parts if amount)
+
+
+def with_torch(placement: Placement, torch: Torch) -> Placement:
+    """Keeps the workers that can run this build. To exclude GPUs that are too new, the job must name a model."""
+    platform = placement.architecture()
+    offers = [it for it in placement.offers if torch_builds.fits(Gpu.of(it), torch, platform)]
+    allowed = [it for it in placement.offers if torch_builds.is_new_enough(Gpu.of(it), torch, platform)]
+    resources = gpus.resources_for(torch, platform, placement.resources, None)
+    if allowed != offers:
+        models = collections.Counter(it["gpu_model"] for it in offers for _ in range(it["workers"]))
+        resources["gpu_model"] = models.most_common(1)[0][0]
+        offers = [it for it in offers if it["gpu_model"] == resources["gpu_model"]]
+    return placement._replace(offers=offers, resources=resources)
 
 
 def with_cache_for(placement: Placement, size: int) -> Placement | None:

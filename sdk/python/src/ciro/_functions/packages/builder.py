@@ -11,12 +11,15 @@ import os
 import re
 import sys
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 
 from ..._transport import log
 from ..._uploads import digest_of
-from . import cache, installed, pure
+from . import cache, installed, locks, pure
 from .indexes import Uv, UvFailed, without_credentials
+from .installed import Installed
+from .locks import Entry
 from .requirements import Requirements
 
 _NO_COMPILERS = dict.fromkeys(["CC", "CXX", "FC", "CUDACXX", "RUSTC", "CARGO"], "false")
@@ -25,42 +28,38 @@ _NOT_BUILT = re.compile(r"Failed\s+to\s+(?:download\s+and\s+)?build\s+`(([\w.-]+
 
 
 class Builder:
-    """`locked` has the hashes of the lock files."""
+    def __init__(self, wanted: Requirements, uv: Uv, here: Mapping[str, Installed], draft: Path) -> None:
+        self._wanted, self._uv, self._here, self._draft = wanted, uv, here, draft
 
-    def __init__(self, wanted: Requirements, uv: Uv, locked: str, draft: Path) -> None:
-        self._wanted, self._uv, self._locked, self._draft = wanted, uv, locked, draft
-
-    def provide(self, name: str, version: str | None, url: str | None) -> str:
+    def provide(self, entry: Entry) -> str:
         """Returns the name of a directory in the cache. An error starts as uv's own for a failed build does."""
-        release = f"{name} @ {url}" if url else f"{name}=={version}"
+        release = without_credentials(locks.release_of(entry))
         # A run resolves more than once with the same draft.
-        known = self._draft / cache.key(release)
+        known = self._draft / cache.key(entry)
         if not known.exists():
             tree = Path(tempfile.mkdtemp(dir=self._draft))
             try:
-                if not _copy_installed(name, version, url, tree):
-                    self._build(name, release, tree)
+                if not _copy_installed(entry, self._here.get(entry["name"]), tree):
+                    log.warning("building %s here, because it has no wheel", release)
+                    self._build(entry, tree)
             except UvFailed as error:
-                raise UvFailed(f"Failed to build `{without_credentials(release)}`\n{error}") from None
+                raise UvFailed(f"Failed to build `{release}`\n{error}") from None
             except pure.Compiled as file:
-                reason = f"error: it has the compiled file {file}"
-                raise UvFailed(f"Failed to build `{without_credentials(release)}`\n{reason}") from None
+                raise UvFailed(f"Failed to build `{release}`\nerror: it has the compiled file {file}") from None
             known.write_text(_keep(tree))
         return known.read_text()
 
-    def _build(self, name: str, release: str, tree: Path) -> None:
-        log.warning("building %s here, because it has no wheel", without_credentials(release))
+    def _build(self, entry: Entry, tree: Path) -> None:
         work = Path(tempfile.mkdtemp(dir=self._draft))
-        options = [line for line in self._wanted.lines if line.startswith("-")]
-        hashed = [line for line in self._wanted.lines if "--hash" in line and _name_in(line) == name]
-        (work / "release.in").write_text("\n".join([*options, *(hashed or [release])]), "utf-8")
-        (work / "locked.txt").write_text(self._locked, "utf-8")
-        files: list[str | Path] = ["--requirements", work / "release.in", "--constraints", work / "locked.txt"]
+        as_copy = {"directory": entry["directory"] | {"editable": False}} if "directory" in entry else {}
+        (work / "pylock.toml").write_text(locks.text_of([entry | as_copy]), "utf-8")
         # The user's own installations must not get a wheel without its extensions from uv's cache.
-        flags = ["--no-deps", "--no-cache", "--python", sys.executable]
-        self._uv.run("pip", "install", *files, *flags, "--target", work / "site", env=_NO_COMPILERS)
+        flags = ["--preview-features=pylock", "--no-cache", "--python", sys.executable]
+        variables = self._wanted.index_variables() | _NO_COMPILERS
+        files: list[str | Path] = ["--requirements", work / "pylock.toml", "--target", work / "site"]
+        self._uv.run("pip", "install", *files, *flags, env=variables)
         for built in importlib.metadata.distributions(path=[str(work / "site")]):
-            pure.copy(installed.Installed(built.version, False, None, built), name, pure.files_of(built), tree)
+            pure.copy(Installed(built.version, False, None, built), entry["name"], pure.files_of(built), tree)
 
 
 def failure_in(error: UvFailed) -> tuple[str, str] | None:
@@ -74,16 +73,17 @@ def failure_in(error: UvFailed) -> tuple[str, str] | None:
     return failed[2], f"{failed[1]} has no wheel, and cannot be built as pure Python: {reason.removeprefix('error: ')}"
 
 
-def _copy_installed(name: str, version: str | None, url: str | None, tree: Path) -> bool:
-    package = installed.everything().get(name)
+def _copy_installed(entry: Entry, package: Installed | None, tree: Path) -> bool:
     if not package or package.directory:
         return False
-    if url:
-        origin = json.loads(package.distribution.read_text("direct_url.json") or "{}")
-        commit = origin.get("vcs_info", {}).get("commit_id")
-        is_same = f"@{commit}" in url if commit else origin.get("url") == url
+    name = entry["name"]
+    if "vcs" in entry:
+        is_same = installed.checkout_of(package).get("commit-id") == entry["vcs"]["commit-id"]
+    elif locks.is_from_index(entry):
+        is_same = package.version == entry["version"] and (not package.is_direct or installed.is_of_conda(package))
     else:
-        is_same = package.version == version and (not package.is_direct or installed.is_of_conda(package))
+        origin = json.loads(package.distribution.read_text("direct_url.json") or "{}")
+        is_same = locks.release_of(entry) == f"{name} @ {origin.get('url')}"
     files = pure.files_of(package.distribution) if is_same else {}
     try:
         if files:
@@ -102,7 +102,3 @@ def _keep(tree: Path) -> str:
     name = cache.key("built", digests)
     cache.keep(tree, name)
     return name
-
-
-def _name_in(line: str) -> str:
-    return installed.normalized(re.split(r"[^\w.-]", line)[0])

@@ -20,16 +20,16 @@ import cloudpickle
 
 from ..._errors import CiroError
 from ..._transport import log
-from ..._tree import Tree
-from ..._uploads import digest_of
-from . import cache, gpus, installed
+from . import cache, gpus, installed, packed
 from .indexes import Uv, UvFailed
+from .locks import Entry, Target
 from .requirements import Requirements
 from .resolver import Choice, Resolver
 
 NAME = ".ciro-packages"
 VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
-_CACHE_FORMAT = 3
+FULL_VERSION = f"{VERSION}.{sys.version_info.micro}"
+_CACHE_FORMAT = 4
 _ON_WORKER = Path(__file__).parents[1] / "on_worker"
 # The start of a script that names the client's Python. A long path needs the second form.
 _SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
@@ -56,8 +56,8 @@ def prepare(packages: Sequence[str | os.PathLike[str]], platform: str, needs_gpu
             advice_on(str(error), "image="),
         ) from None
     items, modules, torch = json.loads((home / "items.json").read_text())
-    if needs_gpu:
-        gpus.check_build(torch, is_variant_pinned)
+    for note in gpus.check_build(torch, is_variant_pinned) if needs_gpu else []:
+        log.warning("%s", note)
     return Packages([(home / item["sha256"], item) for item in items], modules, torch)
 
 
@@ -84,37 +84,45 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
 
     Returns the directory, and whether PyTorch's variant is pinned.
     """
+    target = Target(platform, FULL_VERSION, needs_gpu)
     uv = Uv(wanted.directory()) if wanted else None
-    sources = [sorted(wanted.lines), wanted.options(), wanted.stamp, uv and uv.stamp, platform, VERSION, _CACHE_FORMAT]
-    choice = _chosen(wanted, uv, platform, needs_gpu, sources) if uv else None
-    # The names and versions of packages from an index are in the choice, whichever of them were asked for.
-    others = [line for line in sorted(wanted.lines) if not is_plain(line)]
-    chosen = [*choice[:4], *filter(None, [choice.built])] if choice else []
-    name = cache.key([others, *sources[1:]], chosen, cloudpickle.__version__, _runner_digest())
-    if not (cache.directory() / name).exists():
+    choice = _chosen(wanted, uv, target) if uv else Choice({}, False, {}, [])
+    # The modules of an editable package are sent as the project's own.
+    lock = {name: entry for name, entry in choice.lock.items() if not _is_editable(entry)}
+    name = cache.key(lock, choice.built, platform, VERSION, _CACHE_FORMAT, cloudpickle.__version__, _runner_digest())
+    if not cache.has(name):
         with cache.draft() as draft:
-            if uv and choice:
-                Resolver(wanted, uv, platform, needs_gpu, draft).install(choice, draft / "tree")
+            if uv and lock:
+                Resolver(wanted, uv, target, draft, installed.everything()).install(choice, lock, draft / "tree")
             _complete(draft / "tree")
             modules = sorted({path.name.partition(".")[0] for path in (draft / "tree").iterdir()})
             torch = gpus.torch_in(draft / "tree")
-            items = pack(draft / "tree", NAME, draft / "items")
+            items = packed.pack(draft / "tree", NAME, draft / "items")
             (draft / "items/items.json").write_text(json.dumps([items, modules, torch]))
             cache.keep(draft / "items", name)
-    return cache.directory() / name, bool(choice and choice.is_variant_pinned)
+    return cache.directory() / name, choice.is_variant_pinned
 
 
-def _chosen(wanted: Requirements, uv: Uv, platform: str, needs_gpu: bool, sources: object) -> Choice:
-    versions = {name: it.version for name, it in installed.everything().items()}
-    path = cache.directory() / cache.key(sources, needs_gpu, versions)
-    if not path.exists():
-        with cache.draft() as draft:
-            choice = Resolver(wanted, uv, platform, needs_gpu, draft).resolve()
-            for note in choice.notes:
-                log.warning("%s", note)
-            (draft / "choice").write_text(json.dumps(choice))
-            (draft / "choice").replace(path)
-    return Choice(*json.loads(path.read_text()))
+def _chosen(wanted: Requirements, uv: Uv, target: Target) -> Choice:
+    here = installed.everything()
+    versions = {name: [it.version, it.is_direct and it.distribution.read_text("RECORD")] for name, it in here.items()}
+    path = cache.use(cache.key(_CACHE_FORMAT, wanted.identity(), uv.stamp, target, versions))
+    choice = Choice(*json.loads(path.read_text())) if path.exists() else None
+    if choice and all(map(cache.has, choice.built.values())):
+        return choice
+    with cache.draft() as draft:
+        choice = Resolver(wanted, uv, target, draft, here).resolve(_is_editable)
+        for note in choice.notes:
+            log.warning("%s", note)
+        # The address of a wheel may have credentials.
+        (draft / "choice").touch(0o600)
+        (draft / "choice").write_text(json.dumps(choice))
+        (draft / "choice").replace(path)
+    return choice
+
+
+def _is_editable(entry: Entry) -> bool:
+    return bool(entry.get("directory", {}).get("editable"))
 
 
 def is_plain(line: str) -> bool:
@@ -140,7 +148,6 @@ def _complete(tree: Path) -> None:
 
 
 def make_portable(tree: Path) -> None:
-    _remove_editable(tree)
     _replace_launchers(tree)
     _remove_traces(tree)
 
@@ -153,15 +160,6 @@ def compile_modules(tree: Path, top: str) -> None:
     # After Ctrl-C, the cache would keep modules that every job has to compile again.
     if done.returncode not in (0, 1) or re.search(b"KeyboardInterrupt|BrokenProcessPool", done.stderr):
         raise CiroError("packages", "the compilation of the packages was interrupted", "Try again.")
-
-
-def _remove_editable(tree: Path) -> None:
-    """A member of a workspace would be a path of this machine. Its modules are sent as the project's own."""
-    for origin in list(tree.glob("*.dist-info/direct_url.json")):
-        if json.loads(origin.read_bytes()).get("dir_info", {}).get("editable"):
-            for name in re.findall(r"(?m)^([^,/]+),", origin.with_name("RECORD").read_text("utf-8")):
-                (tree / name).unlink(missing_ok=True)
-            shutil.rmtree(origin.parent)
 
 
 def _replace_launchers(tree: Path) -> None:
@@ -185,19 +183,3 @@ def _remove_traces(tree: Path) -> None:
     for record in tree.glob("*.dist-info/RECORD"):
         text = re.sub(rb"(?m)^.*\.dist-info/(direct_url|uv_\w+)\.json,.*\n", b"", record.read_bytes())
         record.write_bytes(re.sub(rb"(?m)^((?:\.\./)*bin/[^,]*),.*", rb"\1,,", text))
-
-
-def pack(directory: Path, top: str, to: Path) -> list[dict[str, Any]]:
-    """Returns the items of `shared`, and moves their files to `to`, named by their digests."""
-    tree, archive, items = Tree(directory, False, [], is_checked=False), directory.with_suffix(".tar"), []
-    # A file that is sent by itself is not executable.
-    large = tree.take_large(top, keeps=lambda path: path.parent.name == "bin")
-    with archive.open("wb") as written:
-        tree.pack(written)
-    to.mkdir()
-    for name, path in [(top, archive), *large]:
-        with path.open("rb") as file:
-            sha256, size = digest_of(file)
-        path.replace(to / sha256)
-        items.append({"name": name, "sha256": sha256, "size": size, "unpack": name == top})
-    return items

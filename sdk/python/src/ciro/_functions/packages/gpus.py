@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypedDict
 
 from ..._errors import CiroError
-from ..._transport import log
 from ..options import FunctionOptions
 
 
@@ -43,7 +42,7 @@ _BUILDS = [
 NO_KERNELS = (
     "A package has no kernels for this worker's GPU. On a GPU above compute capability 9.0, such as an RTX 5090 or a "
     "B200, PyTorch needs +cu128 (torch 2.7 to 2.11) or +cu130 (from torch 2.9), as in "
-    'packages=["torch==2.9.0+cu128"]. On a GPU below 7.5, it needs +cu126.'
+    'packages=["torch==2.9.0+cu128"]. On a GPU below 7.5, it needs +cu126, up to torch 2.14.'
 )
 _CPU_BUILD = 'Name a build with CUDA, such as packages=["torch==2.9.0+cu128"], or leave out the index for the CPU.'
 
@@ -64,14 +63,14 @@ def needs_gpu(options: FunctionOptions) -> bool:
     return has_memory or any(map(resources.get, ["gpus", "gpu_model", "min_cuda", "min_compute_capability"]))
 
 
-def check_build(torch: Torch | None, is_pinned: bool, subject: str = "function", hint: str = _CPU_BUILD) -> None:
-    """For a job with a GPU. A build without CUDA would run on the CPU, and the GPU would still be paid."""
+def check_build(torch: Torch | None, is_pinned: bool, subject: str = "function", hint: str = _CPU_BUILD) -> list[str]:
+    """For a job with a GPU, which would be paid although a build without CUDA runs on the CPU. Returns the notes."""
     if not torch or torch["cuda"]:
-        return
+        return []
     detail = f"the {subject} reserves a GPU, but workers would get torch {torch['version']}, which cannot use one"
     if not is_pinned:
         raise CiroError("packages", detail, hint)
-    log.warning("%s; it is sent because it is pinned", detail)
+    return [f"{detail}; they get it because it is pinned"]
 
 
 def resources_for(

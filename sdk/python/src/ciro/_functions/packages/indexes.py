@@ -4,7 +4,7 @@ Invariants
 
 * The credentials of an index reach no message.
 * A package comes from the first index that has its name, and PyPI is the last. So a stranger's package with a higher
-  version does not replace a private one.
+  version does not replace a private one. Only PyTorch's index may be an exception.
 """
 
 import configparser
@@ -31,6 +31,7 @@ _UV_VARIABLES = (
 _UV_KEYS = re.compile(r"^\s*(\[\[(tool\.uv\.)?index\]\]|(no-|extra-)?index(-url)?\s*=|find-links\s*=)", re.MULTILINE)
 _PIP_KEYS = ("index-url", "extra-index-url", "find-links", "no-index", "trusted-host", "cert")
 _NOT_REACHED = re.compile("error sending request|Request failed after|HTTP status server error|lack of valid auth")
+_OF_PYTORCH = re.compile(r".*/(cu\d+|cpu|xpu|rocm[\d.]+)/?")
 _SUMMARY_MAX = 300
 # uv warns about an empty file of ours, which says nothing to the user.
 _EMPTY_FILE = "does not contain any dependencies"
@@ -60,6 +61,7 @@ class Uv:
         # PIP_INDEX_URL holds also beside uv's files.
         pip = _pip_variables(["index-url"]) if own else _pip_settings()
         self._env, self._flags = {**_uv_variables(pip), **os.environ}, _uv_flags(pip)
+        self._has_own_settings = bool(own)
         # What decides on the source of a package.
         self.stamp = [
             own,
@@ -67,9 +69,19 @@ class Uv:
             [stamp_of(Path(place)) for place in self._env.get("UV_FIND_LINKS", "").split(",") if place],
         ]
 
+    def mix_with_pytorch(self, of_lines: Sequence[str]) -> None:
+        """PyTorch's index has old copies of common packages. If there is no other extra index, it hides no release."""
+        extra = [*of_lines, *self._env.get("UV_INDEX", "").split()]
+        if extra and all(map(_OF_PYTORCH.fullmatch, extra)) and not self._has_own_settings:
+            self._env.setdefault("UV_INDEX_STRATEGY", "unsafe-best-match")
+
     def run(self, *arguments: str | Path, env: Mapping[str, str] = {}) -> str:
         """Returns standard output, and passes on the announcements of large downloads."""
-        command = [find_uv_bin(), *map(str, arguments[:2]), *self._flags, *map(str, arguments[2:])]
+        return self.ask(*arguments[:2], *self._flags, *arguments[2:], env=env)
+
+    def ask(self, *arguments: str | Path, env: Mapping[str, str] = {}) -> str:
+        """For a command that takes no options about indexes."""
+        command = [find_uv_bin(), *map(str, arguments)]
         with tempfile.TemporaryFile("w+", encoding="utf-8") as output:
             with subprocess.Popen(
                 command,

@@ -8,7 +8,7 @@ import re
 import sys
 import urllib.parse
 import urllib.request
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,15 +38,26 @@ def is_installed_path(path: Path) -> bool:
     return bool({"site-packages", "dist-packages"} & set(path.parts))
 
 
-def everything() -> dict[str, Installed]:
-    """By their normalized names. They are read again when a directory of `sys.path` has changed."""
-    return _read(tuple((path, os.stat(path or ".").st_mtime_ns) for path in sys.path if os.path.isdir(path or ".")))
+def checkout_of(package: Installed) -> dict[str, str]:
+    """As the table `vcs` of a lock has it. Empty unless the package was installed from git."""
+    origin = json.loads(package.distribution.read_text("direct_url.json") or "{}") if package.is_direct else {}
+    about = origin.get("vcs_info", {})
+    if about.get("vcs") != "git":
+        return {}
+    revision = {"requested-revision": about["requested_revision"]} if "requested_revision" in about else {}
+    return {"type": "git", "url": origin["url"], "commit-id": about["commit_id"], **revision}
 
 
-@functools.lru_cache(1)
-def _read(_stamp: object) -> dict[str, Installed]:
+def everything(directories: Sequence[str] | None = None) -> dict[str, Installed]:
+    """By their normalized names, by default on `sys.path`. They are read again when a directory has changed."""
+    paths = (path for path in (sys.path if directories is None else directories) if os.path.isdir(path or "."))
+    return _read(tuple((path, os.stat(path or ".").st_mtime_ns) for path in paths))
+
+
+@functools.lru_cache(2)
+def _read(stamps: tuple[tuple[str, int], ...]) -> dict[str, Installed]:
     found: dict[str, Installed] = {}
-    for distribution in importlib.metadata.distributions():
+    for distribution in importlib.metadata.distributions(path=[path for path, _ in stamps]):
         head = distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or ""
         name, version = (re.search(rf"^{field}: (\S+)", head, re.MULTILINE) for field in ("Name", "Version"))
         origin = json.loads(distribution.read_text("direct_url.json") or "{}")

@@ -1,20 +1,31 @@
 """Reads what a function's `packages` and `requirements` ask for.
 
+uv reads projects and their locks. The lines of a requirements.txt pass through here, because uv refuses some that pip
+takes, and because its install from a lock needs their hashes and their indexes.
+
 Invariant: the name of a file is never asked of an index, nor is that of the project or of this package.
 """
 
 import codecs
+import io
 import os
 import re
+import sys
 import urllib.parse
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from typing import Any, NamedTuple
 
 from ..._errors import CiroError
 from ..._transport import log
 from ..._uploads import digest_of
 from . import installed
-from .indexes import Uv, UvFailed, stamp_of
+from .indexes import stamp_of
+
+if sys.version_info >= (3, 11):
+    import tomllib
+else:
+    import tomli as tomllib  # type: ignore[import-not-found, unused-ignore]
 
 _FILE = re.compile(r"[^\s@]*\.(txt|in|toml|lock|whl|cfg|ya?ml)|setup\.py|Pipfile|\.\.?|\.{0,2}/.*", re.IGNORECASE)
 # A package whose name ends as a file does.
@@ -23,13 +34,27 @@ _VARIABLE = re.compile(r"\$\{([A-Z0-9_]+)\}")
 # pip ignores these after a requirement.
 _INDEX_AFTER = re.compile(r"(?<=\S)\s+(-i|-f|--(extra-)?index-url|--find-links)(=|\s+)\S+")
 _FREEZE = "Name the packages in packages=[…], or a file from `pip freeze`"
+_INDEX = re.compile(r"(-i|--index-url|--extra-index-url|-f|--find-links)(?:=|\s+)(\S+)")
 _OPTION = re.compile(r"(-[rcef]|--requirement|--constraint|--editable|--find-links)(?:=|\s*)(.+)")
+
+
+class Locked(NamedTuple):
+    """A project with a uv.lock, which may be that of its workspace."""
+
+    directory: Path
+    # Those of `uv export` that choose extras, groups and members.
+    options: list[str]
 
 
 class Requirements:
     def __init__(self, packages: Iterable[str | os.PathLike[str]]) -> None:
-        # The lines of a requirements.txt; the files pyproject.toml and uv.lock; bare names that the client lacks.
-        self.lines, self.projects, self.locks, self.unknown = list[str](), list[Path](), list[Path](), list[str]()
+        # The lines of a requirements.txt.
+        self.lines: list[str] = []
+        # The files pyproject.toml that no lock covers.
+        self.projects: list[Path] = []
+        self.locked: list[Locked] = []
+        # Bare names that the client lacks.
+        self.unknown: list[str] = []
         # For each line that came from a file: that file and the line's number.
         self.origins: dict[str, str] = {}
         self.extras, self.allows_prereleases = list[str](), False
@@ -43,35 +68,39 @@ class Requirements:
                     self._add_line(self._pinned(line), Path(), "")
 
     def __bool__(self) -> bool:
-        return bool(self.lines or self.projects or self.locks)
+        return bool(self.lines or self.projects or self.locked)
 
     def directory(self) -> Path:
         """Where uv looks for its settings."""
-        return next((path.parent for path in [*self.projects, *self.locks]), Path.cwd())
+        projects = [*(path.parent for path in self.projects), *(it.directory for it in self.locked)]
+        return next(iter(projects), Path.cwd())
 
     def options(self) -> list[str]:
-        """For uv."""
+        """For `uv pip compile`."""
         return [*(f"--extra={name}" for name in self.extras), *["--prerelease=allow"] * self.allows_prereleases]
 
-    def locked(self, uv: Uv) -> str:
-        """The versions and hashes of the lock files, as constraints."""
-        return "\n".join(line for lock in self.locks for line in self._exported(uv, lock, ["--all-extras"]))
+    def identity(self) -> object:
+        """Changes with anything that is asked for."""
+        return [sorted(self.lines), self.options(), [project.options for project in self.locked], self.stamp]
 
-    def of_workspaces(self, uv: Uv) -> list[str]:
-        """The requirements of the workspaces whose roots are no projects."""
-        roots = [lock for lock in self.locks if lock.with_name("pyproject.toml") not in self.projects]
-        return [line for lock in roots for line in self._exported(uv, lock, ["--all-packages", "--no-hashes"])]
+    def hashes(self) -> dict[str, set[str]]:
+        """By the names of the packages whose lines have some."""
+        found = {name_in(line): set(re.findall(r"--hash[=\s]+(\S+)", line)) for line in self.lines}
+        return {name: digests for name, digests in found.items() if digests}
 
-    def _exported(self, uv: Uv, lock: Path, more: list[str]) -> list[str]:
-        options = ["--quiet", "--frozen", "--no-emit-workspace", "--no-default-groups", "--no-header"]
-        try:
-            text = uv.run("export", *options, *more, "--project", lock.parent)
-        except UvFailed:
-            if "--all-extras" not in more:
-                raise
-            # Some extras exclude each other, such as cpu and cu128.
-            return self._exported(uv, lock, [f"--extra={name}" for name in self.extras])
-        return [line for _, line in _logical_lines(text) if re.match(r"[\w.-]+==", line)]
+    def indexes(self, *options: str) -> list[str]:
+        """The addresses that the lines have after one of these options."""
+        found = filter(None, map(_INDEX.fullmatch, self.lines))
+        return [it[2] for it in found if it[1] in options]
+
+    def index_variables(self) -> dict[str, str]:
+        """They tell uv the lines' indexes and their credentials when it installs from a lock."""
+        variables = {
+            "UV_DEFAULT_INDEX": "".join(self.indexes("-i", "--index-url")[-1:]),
+            "UV_EXTRA_INDEX_URL": " ".join(self.indexes("--extra-index-url")),
+            "UV_FIND_LINKS": ",".join(self.indexes("-f", "--find-links")),
+        }
+        return {name: value for name, value in variables.items() if value}
 
     def _pinned(self, line: str) -> str:
         """A bare name gets the version that the client has, because pickled arguments depend on it."""
@@ -119,14 +148,25 @@ class Requirements:
         if path.suffix == ".whl":
             self.lines.append(path.as_uri() + extras)
         elif path.name == "uv.lock":
-            self.locks.append(path)
-            if has_table(path.with_name("pyproject.toml"), "project"):
-                self._add_file(path.parent, extras)
+            self._add_lock(path.parent, path.parent, extras)
         elif path.name == "pyproject.toml":
             self._add_project(path, extras)
         else:
             for number, line in _logical_lines(text_of(path)):
                 self._add_line(line, path.parent, f"{path}, line {number}")
+
+    def _add_lock(self, directory: Path, workspace: Path, extras: str) -> None:
+        project = directory / "pyproject.toml"
+        self.stamp.append(text_of(project) if project.is_file() else "")
+        members = [] if has_table(project, "project") else ["--all-packages"]
+        chosen = [f"--extra={name}" for name in re.findall(r"[\w.-]+", extras)]
+        self.locked.append(Locked(directory, [*members, *chosen, *self._groups()]))
+        if _lacks_dependencies(workspace / "uv.lock", project):
+            self.projects.append(project)
+
+    def _groups(self) -> list[str]:
+        """A function gets no group, so that its packages stay those of earlier releases."""
+        return ["--no-default-groups"]
 
     def _add_project(self, path: Path, extras: str) -> None:
         if not has_table(path, "project") and path.with_name("uv.lock").is_file():
@@ -139,6 +179,25 @@ class Requirements:
         self.projects += [] if path in self.projects else [path]
         self.extras += re.findall(r"[\w.-]+", extras)
         return None
+
+
+def name_in(requirement: str) -> str:
+    return installed.normalized(re.split(r"[^\w.-]", requirement)[0])
+
+
+def document_of(path: Path) -> dict[str, Any]:
+    """Empty if the file is missing, or no TOML. uv says what is wrong with it."""
+    try:
+        return dict(tomllib.loads(text_of(path)))
+    except (FileNotFoundError, tomllib.TOMLDecodeError):
+        return {}
+
+
+def _lacks_dependencies(lock: Path, project: Path) -> bool:
+    """Whether the project has got one since it was locked."""
+    text = text_of(lock)
+    lines = document_of(project).get("project", {}).get("dependencies", [])
+    return any(f'name = "{name_in(line)}"' not in text for line in lines)
 
 
 def _is_file(text: str) -> bool:
@@ -183,9 +242,8 @@ def _is_foreign(path: Path) -> bool:
 def text_of(path: Path) -> str:
     """PowerShell writes UTF-16."""
     content = path.read_bytes()
-    return content.decode(
-        "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig", "replace"
-    )
+    encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    return io.TextIOWrapper(io.BytesIO(content), encoding, "replace").read()
 
 
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:

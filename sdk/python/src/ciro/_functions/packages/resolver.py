@@ -1,84 +1,107 @@
-"""Chooses the versions of packages, and installs them into a directory.
+"""Has uv lock the versions of packages, and installs a lock into a directory.
 
-A file's pins come first, then the client's versions, then the newest. A release without a wheel is copied or built here
-if it is pure Python. Otherwise an older release with a wheel is taken, and a note says so.
+A `uv.lock` holds as it is. Otherwise a file's pins come first, then the client's versions and commits, then the newest.
+A release without a wheel is copied or built here if it is pure Python. Otherwise an older release with a wheel is
+taken, and a note says so.
 """
 
+import copy
 import functools
 import re
 import shutil
 import sys
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from packaging.version import VERSION_PATTERN
+
 from ..._transport import log
-from . import cache, installed
+from . import cache, installed, locks
 from .builder import Builder, failure_in
 from .indexes import Uv, UvFailed
+from .installed import Installed
+from .locks import Entry, Lock, Target
 from .requirements import Requirements
 
 # An index may have a stranger's package of this name.
 _CLIENT = "ciro-client"
 _TORCH = ("torch", "torchvision", "torchaudio")
 _NAMED_MAX = 12
-# Wheels for the first run on most workers. The default image has the second.
-_GLIBC, _NEWER_GLIBC = "2_34", "2_39"
-# How uv names a package for which it has found no wheel.
-_NO_WHEEL = re.compile(r"([\w.-]+)(?:[=<>!~]\S*)?\s+ha(?:s|ve)\s+no\s+(?:usable\s+)?wheels")
+_VERSION = re.compile(VERSION_PATTERN, re.VERBOSE | re.IGNORECASE)
+_NEWER_GLIBC_NOTE = "a package needs a glibc after 2.34, which the default image has, but some machines lack"
 
 
 class Choice(NamedTuple):
-    """The cache has it as a list. Earlier releases wrote only the first four fields."""
+    """The cache has it as a list."""
 
-    # Of the packages from an index.
-    versions: dict[str, str]
-    # The options with which uv finds them.
-    options: list[str]
+    lock: Lock
     # Whether the requirements name a variant of PyTorch.
     is_variant_pinned: bool
-    glibc: str
-    # For each package without a wheel: the cache's directory that has its files.
-    built: dict[str, str] = {}  # noqa: RUF012
-    # The packages that come from a URL or a path.
-    direct: list[str] = []  # noqa: RUF012
+    # For each package without a wheel that was built here: the cache's directory that has its files.
+    built: dict[str, str]
     # What the user may not expect.
-    notes: list[str] = []  # noqa: RUF012
+    notes: list[str]
 
-    def names(self) -> set[str]:
-        return {*self.versions, *self.direct}
+
+class TorchWish(NamedTuple):
+    """A build of PyTorch that replaces the client's."""
+
+    # Such as torch==2.10.*
+    requirement: str
+    # Such as cu126 for PyTorch's own index, or empty for the user's indexes.
+    variant: str
 
 
 class Resolver:
-    """It writes its files into `draft`. The caller provides the packages in `provided` itself."""
+    """It writes its files into `draft`. The client has `here` installed. The caller provides `provided` itself."""
 
     def __init__(
-        self, wanted: Requirements, uv: Uv, platform: str, needs_gpu: bool, draft: Path, provided: Collection[str] = ()
+        self,
+        wanted: Requirements,
+        uv: Uv,
+        target: Target,
+        draft: Path,
+        here: Mapping[str, Installed],
+        provided: Collection[str] = (),
     ) -> None:
-        self._wanted, self._uv, self._draft = wanted, uv, draft
-        self._platform, self._glibc = platform, _GLIBC
-        self._provided = provided
-        self._own = {
-            name: it.version
-            for name, it in installed.everything().items()
-            if not it.is_direct or installed.is_of_conda(it)
-        }
+        self._wanted = wanted
+        self._uv = uv
+        self._target = target
+        self._draft = draft
+        self._here = here
+        self._glibc = locks.GLIBC
+        has_own_client = any("ciro_client-" in line for line in wanted.lines)
+        self._never = {*provided, *([] if has_own_client else [_CLIENT])}
+        self._own = {name: it.version for name, it in here.items() if not it.is_direct or installed.is_of_conda(it)}
         self._variants = {name: self._own[name] for name in _TORCH if "+" in self._own.get(name, "")}
-        self._needs_gpu = needs_gpu
 
-    def resolve(self) -> Choice:
+    def resolve(self, is_built_elsewhere: Callable[[Entry], bool], torch: TorchWish | None = None) -> Choice:
+        """Of the packages without a wheel, it builds those for which `is_built_elsewhere` is false."""
         try:
-            choice = self._resolve()
+            choice = self._resolve(is_built_elsewhere, torch)
         except UvFailed as error:
-            if "manylinux_2_3" not in str(error).replace(f"manylinux_{_GLIBC}", ""):
+            if "manylinux_2_3" not in str(error).replace(f"manylinux_2_{locks.GLIBC}", ""):
                 raise self._with_origin(error) from None
-            self._glibc = _NEWER_GLIBC
-            choice = self._resolve()
-            choice.notes.append(
-                "a package needs a glibc after 2.34, which the default image has, but some machines lack"
-            )
-        choice.notes.extend([*self._differences(choice.versions), *self._steps_back(choice.versions)])
+            self._glibc = locks.NEWER_GLIBC
+            choice = self._resolve(is_built_elsewhere, torch)
+        if locks.glibc_of(choice.lock, self._target) != locks.GLIBC:
+            choice.notes.append(_NEWER_GLIBC_NOTE)
+        choice.notes.extend([*self._differences(choice.lock), *self._steps_back(choice.lock)])
         return choice
+
+    def install(self, choice: Choice, names: Collection[str], tree: Path) -> None:
+        """Puts those of the lock's packages into `tree`."""
+        lock = {name: entry for name, entry in choice.lock.items() if name in names}
+        log.warning(
+            "installing %s for the workers; this is done once", _some(_pins(locks.versions_in(lock)) or [*lock])
+        )
+        file = self._write("pylock.toml", [locks.text_of(lock[name] for name in lock if name not in choice.built)])
+        target = ["--python", sys.executable, *self._target.options(locks.glibc_of(lock, self._target))]
+        options: list[str | Path] = ["--requirements", file, *target, "--link-mode=copy", "--target", tree]
+        self._uv.run("pip", "install", "--preview-features=pylock", *options, env=self._wanted.index_variables())
+        for name in lock.keys() & choice.built.keys():
+            shutil.copytree(cache.use(choice.built[name]), tree, dirs_exist_ok=True)
 
     def _with_origin(self, error: UvFailed) -> UvFailed:
         """uv names the line or the position in the file that it has got."""
@@ -89,127 +112,143 @@ class Resolver:
             return UvFailed(text.replace(place[0], self._wanted.origins.get(line) or "packages"))
         return error
 
-    @property
-    def _target(self) -> list[str]:
-        return ["--python", sys.executable, "--python-platform", f"{self._platform}-manylinux_{self._glibc}"]
-
-    def _resolve(self) -> Choice:
+    def _resolve(self, is_built_elsewhere: Callable[[Entry], bool], torch: TorchWish | None) -> Choice:
+        choose = functools.partial(self._choose, is_built_elsewhere)
+        if torch:
+            others = {name: it for name, it in self._own.items() if name not in _TORCH}
+            return choose(others, [torch.requirement], ["--torch-backend", torch.variant] if torch.variant else [])
         kept = {} if self._pinned_variant else {name: it for name, it in self._variants.items() if self._suits(it)}
         own = {name: kept.get(name, it.partition("+")[0] if name in _TORCH else it) for name, it in self._own.items()}
         variant = self._pinned_variant or next(iter(kept.values()), "").partition("+")[2]
         try:
-            return self._choose(own, _pins(kept), [])
+            return choose(own, _pins(kept), [])
         except UvFailed as error:
             # The user's indexes lack PyTorch's variant. Its makers' index has it.
             if not variant or "torch" not in str(error):
                 raise
-            return self._choose(own, [], ["--torch-backend", variant])
+            return choose(own, [], ["--torch-backend", variant])
 
     @functools.cached_property
     def _pinned_variant(self) -> str:
         """Such as cu128, if the requirements name one."""
         projects = [path.read_text("utf-8") for path in self._wanted.projects]
-        text = "\n".join([*self._wanted.lines, self._locked, *projects])
+        text = "\n".join([*self._wanted.lines, *_pins(locks.versions_in(self._exported)), *projects])
         found = re.search(rf"\b(?:{'|'.join(_TORCH)})\s*==\s*[\w.]+\+([\w.]+)", text)
         return found[1] if found else ""
 
-    @functools.cached_property
-    def _locked(self) -> str:
-        return self._wanted.locked(self._uv)
-
     def _suits(self, version: str) -> bool:
-        return "+cu" in version or not self._needs_gpu
+        return "+cu" in version or not self._target.needs_gpu
 
-    def install(self, choice: Choice, tree: Path, without: Collection[str] = ()) -> None:
-        self._glibc = choice.glibc
-        versions = {name: it for name, it in choice.versions.items() if name not in without}
-        log.warning("installing %s for the workers; this is done once", _some(_pins(versions)) or "packages")
-        inputs, left_out = self._inputs(), [*choice.built, *without]
-        if left_out:
-            # Nothing else may ask for the dependencies of these.
-            inputs.append(self._write("dependencies.in", _pins(versions)))
-        arguments = [part for path in inputs for part in ("--requirements", path)]
-        rules = [*self._rules(_pins(choice.versions), left_out), *_only_wheels(choice.built), *choice.options]
-        self._uv.run("pip", "install", *arguments, *rules, "--link-mode=copy", "--target", tree)
-        for name, directory in choice.built.items():
-            if name not in without:
-                shutil.copytree(cache.directory() / directory, tree, dirs_exist_ok=True)
+    @functools.cached_property
+    def _exported(self) -> Lock:
+        """What the files `uv.lock` have for the target."""
+        lock: Lock = {}
+        for project in self._wanted.locked:
+            options = ["--frozen", "--format=pylock.toml", "--no-emit-project", f"--prune={_CLIENT}"]
+            text = self._uv.run("export", "--quiet", *options, *project.options, "--directory", project.directory)
+            lock.update(locks.parse(text, project.directory, self._target))
+        for entry in lock.values():
+            if not locks.sources_of(entry):
+                raise UvFailed(f"uv.lock has no wheel of {entry['name']} for these workers, and no source")
+        return {name: entry for name, entry in lock.items() if name not in self._never}
 
-    def _choose(self, preferred: dict[str, str], pins: list[str], options: list[str]) -> Choice:
+    def _choose(
+        self,
+        is_built_elsewhere: Callable[[Entry], bool],
+        preferred: dict[str, str],
+        pins: list[str],
+        options: list[str],
+    ) -> Choice:
         """Chooses as pip would, and chooses again whenever a release turns out to need a compiler."""
-        builder = Builder(self._wanted, self._uv, self._locked, self._draft)
-        compiled, first = dict[str, str](), dict[str, str]()
+        builder = Builder(self._wanted, self._uv, self._here, self._draft)
+        compiled: dict[str, str] = {}
+        first: dict[str, str] = {}
         while True:
             try:
-                versions, urls = self._compile(preferred, pins, [*options, *(f"--only-binary={it}" for it in compiled)])
-                first = first or versions
-                lacking = self._without_wheels(versions, urls, options)
-                built = {name: builder.provide(name, versions.get(name), urls.get(name)) for name in lacking}
+                lock = self._lock(preferred, pins, [*options, *(f"--only-binary={it}" for it in compiled)])
+                first = first or locks.versions_in(lock)
+                lacking = [it for it in lock.values() if not locks.has_wheel(it) and not is_built_elsewhere(it)]
+                built = {entry["name"]: builder.provide(entry) for entry in lacking}
             except UvFailed as error:
                 failure = failure_in(error)
                 if not failure or failure[0] in compiled:
                     raise UvFailed("\n".join([*compiled.values(), str(error)])) from None
                 compiled[failure[0]] = failure[1]
                 continue
-            notes = [_note_on_compiled(list(compiled), first, versions)] if compiled else []
-            return Choice(versions, options, bool(self._pinned_variant), self._glibc, built, sorted(urls), notes)
+            notes = [_note_on_compiled(list(compiled), first, locks.versions_in(lock))] if compiled else []
+            return Choice(lock, bool(self._pinned_variant), built, notes)
 
-    def _without_wheels(self, versions: dict[str, str], urls: dict[str, str], options: list[str]) -> list[str]:
-        lacking = [name for name, url in urls.items() if not re.search(r"\.whl($|[#?])", url)]
-        while True:
-            try:
-                self._compile(versions, _pins(versions), [*options, *_only_wheels(lacking)])
-            except UvFailed as error:
-                names = [name for name in _NO_WHEEL.findall(str(error)) if name in versions and name not in lacking]
-                if not names:
-                    raise
-                lacking.append(names[0])
-                continue
-            return lacking
-
-    def _compile(
-        self, preferred: dict[str, str], pins: list[str], options: list[str]
-    ) -> tuple[dict[str, str], dict[str, str]]:
-        """Returns versions and URLs. uv keeps the versions that its output file has, as far as they fit."""
-        output = self._write("versions.txt", _pins(preferred))
-        self._uv.run("pip", "compile", *self._inputs(), *self._rules(pins), *options, "--output-file", output)
-        text = output.read_text("utf-8")
-        return _versions_in(text), _urls_in(text)
-
-    def _inputs(self) -> list[Path]:
-        return [
-            self._write("requirements.in", [*self._wanted.lines, *self._wanted.of_workspaces(self._uv)]),
-            *self._wanted.projects,
-        ]
-
-    def _rules(self, pins: list[str], left_out: Collection[str] = ()) -> list[str | Path]:
+    def _lock(self, preferred: dict[str, str], pins: list[str], options: list[str]) -> Lock:
+        """Further requirements must fit the locked versions from PyPI. No index is asked for the other locked ones."""
+        exported = copy.deepcopy(self._exported)
+        if not self._wanted.lines and not self._wanted.projects:
+            return exported
+        of_pypi = {name: it for name, it in exported.items() if it.get("index", "").startswith("https://pypi.org/")}
         unsuitable = [f"{name}!={it}" for name, it in self._variants.items() if not self._suits(it)]
-        pins = pins if self._pinned_variant else [*pins, *unsuitable]
-        constraints = self._write("constraints.txt", [self._locked, *pins])
-        has_own_client = any("ciro_client-" in line for line in self._wanted.lines)
-        never = {*left_out, *self._provided, *([] if has_own_client else [_CLIENT])}
-        overrides = self._write("overrides.txt", [f"{name} ; sys_platform == 'never'" for name in sorted(never)])
-        files: list[str | Path] = ["--constraints", constraints, "--overrides", overrides]
-        return [*self._target, *self._wanted.options(), *files]
+        pins = [*pins, *_pins(locks.versions_in(of_pypi)), *([] if self._pinned_variant else unsuitable)]
+        never = [f"{name} ; sys_platform == 'never'" for name in sorted(self._never | (exported.keys() - of_pypi))]
+        arguments: list[str | Path] = [self._write("requirements.in", self._wanted.lines), *self._wanted.projects]
+        arguments += ["--constraints", self._write("constraints.txt", pins)]
+        arguments += ["--overrides", self._write("overrides.txt", never)]
+        lock = self._compile([*arguments, *self._wanted.options(), *options], self._preferences(preferred))
+        for name, digests in self._wanted.hashes().items():
+            _keep_files(lock.get(name, {}), digests)
+        return lock | exported
+
+    def _preferences(self, versions: dict[str, str]) -> list[Entry]:
+        releases = [{"name": name, "version": it} for name, it in versions.items() if _VERSION.fullmatch(it)]
+        checkouts = {name: installed.checkout_of(it) for name, it in self._here.items()}
+        return [*releases, *({"name": name, "vcs": it} for name, it in checkouts.items() if it)]
+
+    def _compile(self, arguments: Sequence[str | Path], preferences: list[Entry]) -> Lock:
+        """uv keeps the versions and the commits that its output file has, as far as they fit."""
+        output = self._write("pylock.toml", [locks.text_of(preferences)])
+        target = ["--python", sys.executable, *self._target.options(self._glibc)]
+        self._uv.run("pip", "compile", *arguments, *target, "--output-file", output)
+        return locks.parse(output.read_text("utf-8"), self._draft, self._target)
 
     def _write(self, name: str, lines: list[str]) -> Path:
         (self._draft / name).write_text("\n".join(lines) + "\n", "utf-8")
         return self._draft / name
 
-    def _differences(self, versions: dict[str, str]) -> list[str]:
+    def _differences(self, lock: Lock) -> list[str]:
         own = self._own
+        versions = locks.versions_in(lock)
         others = [f"{name} {it} (here {own[name]})" for name, it in versions.items() if own.get(name, it) != it]
+        for name in sorted(lock.keys() & self._here.keys()):
+            locked = lock[name].get("vcs", {}).get("commit-id")
+            here = installed.checkout_of(self._here[name]).get("commit-id")
+            if locked and here and locked != here:
+                others.append(f"{name} at commit {locked[:8]} (here {here[:8]})")
         return [f"workers get other versions than this machine has: {_some(others)}"] if others else []
 
-    def _steps_back(self, versions: dict[str, str]) -> list[str]:
+    def _steps_back(self, lock: Lock) -> list[str]:
         """Without dependencies, uv only lists versions, and builds nothing."""
-        if not self._wanted.unknown or self._wanted.projects:
+        if not self._wanted.unknown or self._wanted.projects or self._wanted.locked:
             return []
         names = self._write("names.in", [*self._wanted.unknown, *(it for it in self._wanted.lines if it[0] == "-")])
-        newest = _versions_in(self._uv.run("pip", "compile", names, "--no-deps", *self._target))
+        newest = locks.versions_in(self._compile([names, "--no-deps"], []))
+        versions = locks.versions_in(lock)
         why = "it or a dependency has no wheel, or does not fit the other packages"
         older = [name for name, it in newest.items() if versions.get(name, it) != it]
         return [f"workers get {name} {versions[name]}, and not the newest, {newest[name]}: {why}" for name in older]
+
+
+def _keep_files(entry: Entry, digests: set[str]) -> None:
+    """uv locks all files of a release, whichever hashes its line of requirements names."""
+
+    def is_named(file: Mapping[str, Mapping[str, str]]) -> bool:
+        return any(f"{kind}:{digest}" in digests for kind, digest in file.get("hashes", {}).items())
+
+    if not entry:
+        return
+    if wheels := list(filter(is_named, entry.pop("wheels", []))):
+        entry["wheels"] = wheels
+    for kind in ("sdist", "archive"):
+        if kind in entry and not is_named(entry[kind]):
+            del entry[kind]
+    if not locks.sources_of(entry):
+        raise UvFailed(f"Hash mismatch for {entry['name']}: none of its files for these workers has a listed hash")
 
 
 def _note_on_compiled(compiled: list[str], first: dict[str, str], versions: dict[str, str]) -> str:
@@ -220,20 +259,8 @@ def _note_on_compiled(compiled: list[str], first: dict[str, str], versions: dict
     return f"a release of {_some(compiled)} has no wheel and cannot be built as pure Python, so workers get {taken}"
 
 
-def _only_wheels(exceptions: Collection[str]) -> list[str]:
-    return ["--only-binary=:all:", *(f"--no-binary={name}" for name in exceptions)]
-
-
 def _pins(versions: dict[str, str]) -> list[str]:
     return [f"{name}=={version}" for name, version in versions.items()]
-
-
-def _urls_in(text: str) -> dict[str, str]:
-    return dict(re.findall(r"^([\w.-]+) @ (\S+)", text, re.MULTILINE))
-
-
-def _versions_in(text: str) -> dict[str, str]:
-    return dict(re.findall(r"^([\w.-]+)==([^\s;]+)", text, re.MULTILINE))
 
 
 def _some(names: list[str]) -> str:

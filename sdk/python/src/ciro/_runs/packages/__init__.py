@@ -1,29 +1,40 @@
-"""The packages of a run: those of the project's file, and the installed ones that the command uses.
+"""The packages of a run, and who installs them.
 
-With the same files of requirements, the same imports and the same installation, the answer comes from the cache, and
-neither starts uv nor reads a package. It repeats its warnings.
-
-Invariant: a file that the user has named is never replaced by the installed versions.
+A worker with a network and a cache installs all that it can fetch, by a *recipe*. This machine installs and sends the
+rest, and everything for other workers. For a project of conda or pixi, that tool makes the environment.
 """
 
 import os
-import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import bundle, cache, gpus
-from ..._functions.packages.indexes import Uv, UvFailed
+from ..._functions.packages import cache, gpus, locks
 from ..._transport import log
-from . import declared, imports, remembered, site_packages
-from .declared import FileRequirements, Own
-from .installation import CLIENT, Installation, name_in
-from .selection import Selection, Selector, Target, refusal
+from ..on_worker._ciro_run.plan import Build, Conda, Pixi, Recipe
+from ..uv_run import UvRun
+from . import builds, conda, declared, home, imports, pixi, planning, site_packages
+from .declared import FileRequirements
+from .home import Home
+from .installation import Installation
+from .planning import Plan, Request, Workers
 
-_FORMAT = 2
-_NAMED_MAX = 4
-_INSTALLED = "the versions that are installed here, because"
+
+class Project(NamedTuple):
+    root: Path
+    # Where the command starts.
+    cwd: Path
+    command: Sequence[str]
+    # The code files that are sent, with absolute paths.
+    sources: Sequence[Path]
+    # The files of `-r`.
+    requirements: Sequence[Path]
+    home: Home
+    uv: UvRun | None = None
+
+    def shown(self, file: Path) -> str:
+        return os.path.relpath(file, self.cwd) if file.is_relative_to(self.root) else str(file)
 
 
 class RunPackages(NamedTuple):
@@ -34,169 +45,183 @@ class RunPackages(NamedTuple):
     paths: list[str]
     # A few words on where the packages come from.
     origin: str
-    count: int  # type: ignore[assignment]
+    # Of those that are sent.
+    count: int = 0  # type: ignore[assignment]
     # Whether any package has extension modules.
-    is_compiled: bool
+    is_compiled: bool = False
+    recipe: Recipe | None = None
+    # The number of the packages in the recipe's lock, and the size of their files.
+    fetched: int = 0
+    fetched_bytes: int = 0
+    # Whether the command is known to start Python.
+    is_for_python: bool = True
 
 
-class _Request(NamedTuple):
-    # The files as messages name them; empty if there is none.
-    shown: str
-    wanted: FileRequirements
-    # Why the installed versions are taken; empty while the files count.
-    why_installed: str
-    may_replace: bool
-    used: imports.Used
-    own: dict[str, Own]
-    target: Target
-
-
-class _Plan(NamedTuple):
-    parts: list[str]
-    origin: str
-    notes: list[str]
-    is_variant_pinned: bool
-    # The stamp of each editable package that is copied, since its files change without an installation.
-    editable: dict[str, str]
-
-
-def for_run(
-    root: Path,
-    cwd: Path,
-    command: Sequence[str],
-    sources: Sequence[Path],
-    requirements: Sequence[Path],
-    *,
-    has_image: bool,
-    platform: str,
-    needs_gpu: bool,
-) -> RunPackages:
-    """Blocks. The command starts in `cwd`. `sources` are the code files that are sent, with absolute paths."""
-    here, files = Installation(), _relative(sources, root)
-    own, paths = declared.own_packages(root, cwd, files, here)
-    found = None if requirements else declared.find_file(root, cwd)
-    named = [found] if found else [cwd / it for it in requirements]
-    if has_image and not named:
-        return RunPackages([], None, paths, "those of the image", 0, False)
-    used = imports.used_by(command, root, cwd.relative_to(root).as_posix(), files, paths, here)
-    shown = ", ".join(_shown(it, root, cwd) for it in named)
-    may_replace = not requirements and not used.missing
-    why_installed = "" if named else declared.why_no_file(root, cwd)
-    try:
-        wanted = FileRequirements(named, found.parent if found else cwd)
-    except CiroError as error:
-        if not may_replace:
-            raise
-        wanted, why_installed = FileRequirements([], cwd), f"{shown} cannot be read: {error.detail}"
-    plan = _plan(_Request(shown, wanted, why_installed, may_replace, used, own, Target(platform, needs_gpu)), here)
-    for note in plan.notes:
-        log.warning("%s", note)
-    return _packages_of(plan, paths, needs_gpu)
+def for_run(project: Project, workers: Workers) -> RunPackages:
+    """Blocks."""
+    if manifest := _manifest_of_pixi(project, workers):
+        of_pixi = pixi.recipe_of(manifest, project.root, project.command, project.sources, workers.platform)
+        return RunPackages([], None, [], project.shown(manifest), recipe=_recipe(pixi=of_pixi))
+    file = _file_of_conda(project, workers)
+    if file and (project.requirements or not conda.is_followed(file, project.home)):
+        return _of_conda_file(project, file)
+    if not project.uv:
+        home.check_program(project.command[0], project.home)
+    return _of_lock(project, workers, file)
 
 
 def files_used_by(root: Path, cwd: Path, command: Sequence[str], sources: Sequence[str]) -> set[str]:
     """Those of `sources` that the command may run or load, relative to the root. Blocks."""
-    here, files = Installation(), _relative(sources, root)
+    here, files = Installation(home.find(command[0], None)), _relative(sources, root)
     _, paths = declared.own_packages(root, cwd, files, here)
     return imports.files_used_by(command, root, cwd.relative_to(root).as_posix(), files, paths, here)
+
+
+def _manifest_of_pixi(project: Project, workers: Workers) -> Path | None:
+    """A project may have files for several tools. Whoever works in a virtual environment has chosen another one."""
+    root, cwd = project.root, project.cwd
+    manifest = pixi.find_manifest(declared.directories(root, cwd))
+    uses_other_file = project.uv or (project.home.is_venv_of(root) and declared.find_file(root, cwd))
+    if not manifest or project.requirements or workers.has_image or (uses_other_file and project.command[0] != "pixi"):
+        return None
+    if not workers.install:
+        detail = (
+            f"{project.shown(manifest)} is for pixi, which needs a worker with a network and a sandbox or container"
+        )
+        raise CiroError("packages", detail, "Leave out --send-packages, or name a requirements.txt with -r FILE.")
+    return manifest
+
+
+def _file_of_conda(project: Project, workers: Workers) -> conda.File | None:
+    root, cwd = project.root, project.cwd
+    if not workers.install or project.uv:
+        return None
+    if len(project.requirements) == 1 and project.requirements[0].suffix in (".yml", ".yaml"):
+        return conda.read(cwd / project.requirements[0])
+    paths = (directory / name for directory in declared.directories(root, cwd) for name in conda.NAMES)
+    path = None if project.requirements or workers.has_image else next(filter(Path.is_file, paths), None)
+    is_active = project.home.is_of_conda() and not project.home.is_conda_itself()
+    return conda.read(path) if path and (is_active or not declared.find_file(root, cwd)) else None
+
+
+def _of_conda_file(project: Project, file: conda.File) -> RunPackages:
+    root = project.root
+    recipe, installed = conda.as_it_is(file, root, project.sources)
+    _, paths = declared.own_packages(root, project.cwd, _relative(project.sources, root), Installation(project.home))
+    return RunPackages([], None, _outside(paths, installed, root), project.shown(file.path), recipe=_recipe(recipe))
+
+
+def _of_lock(project: Project, workers: Workers, file: conda.File | None) -> RunPackages:
+    here = Installation(project.home)
+    root, cwd = project.root, project.cwd
+    files = _relative(project.sources, root)
+    own, paths = declared.own_packages(root, cwd, files, here)
+    found = None if project.requirements or file else declared.find_file(root, cwd, project.uv and project.command)
+    named = [found] if found else [cwd / it for it in project.requirements]
+    if workers.has_image and not named:
+        return RunPackages([], None, paths, "those of the image")
+    used = _used(project, files, paths, here, workers.install)
+    is_locked = found is not None and found.name == "uv.lock"
+    may_use_conda = workers.install and not (workers.has_image or project.requirements or is_locked)
+    active = _active_conda(project.home, file, here, used) if may_use_conda else None
+    shown = project.shown(file.path) if file else ", ".join(map(project.shown, named))
+    has_options = bool(project.uv and (project.uv.choices or project.uv.added))
+    may_replace = not project.requirements and not used.missing and not has_options
+    why_installed = "" if shown or has_options else declared.why_no_file(root, cwd)
+    wanted = FileRequirements(file.path.parent if file else found.parent if found else cwd, root, here, project.uv)
+    try:
+        wanted.add(named, file.of_pip if file else [])
+    except CiroError as error:
+        if not may_replace:
+            raise
+        wanted = FileRequirements(cwd, root, here, None)
+        why_installed = f"{shown} cannot be read: {error.detail}"
+    of_conda = active.provided if active else set()
+    request = Request(shown, wanted, why_installed, may_replace, used, own, of_conda, bool(named), root, workers)
+    plan = planning.plan(request, here)
+    for note in plan.notes:
+        log.warning("%s", note)
+    return _packages_of(plan, project, workers, paths, active, here)._replace(is_for_python=used.has_python)
+
+
+def _used(project: Project, files: set[str], paths: list[str], here: Installation, builds_own: bool) -> imports.Used:
+    """A setup.py may import packages of the environment, such as torch or Cython."""
+    root = project.root
+    used = imports.used_by(project.command, root, project.cwd.relative_to(root).as_posix(), files, paths, here)
+    own = (Path(it.source) for it in here.packages.values() if builds_own and it.source)
+    for directory in (it for it in own if it.is_relative_to(root) and builds.is_compiled(it)):
+        start = directory.relative_to(root).as_posix()
+        used.possible.update(imports.used_by(["python", "setup.py"], root, start, files, paths, here).imported)
+    return used
+
+
+def _active_conda(
+    at_home: Home, file: conda.File | None, here: Installation, used: imports.Used
+) -> conda.Active | None:
+    if not at_home.is_of_conda() or at_home.is_conda_itself():
+        return None
+    return conda.of_active(at_home, file, here, used.imported)
+
+
+def _packages_of(
+    plan: Plan, project: Project, workers: Workers, paths: list[str], active: conda.Active | None, here: Installation
+) -> RunPackages:
+    root = project.root
+    compiled = [root / it for it in plan.compiled]
+    if not workers.install:
+        builds.check_sent(compiled, root, project.sources)
+        compiled = []
+    own_builds = [builds.build_of(it, root, project.cwd, project.sources, here) for it in compiled]
+    copies = [root / it["directory"] for it in own_builds if not it["is_editable"]]
+    python = "" if workers.has_python or active else project.home.minor_version()
+    recipe = _recipe(active and active.recipe, None, python, plan.fetched.values(), own_builds)
+    parts = {name: site_packages.load(name) for name in plan.parts}
+    wheels = (it for entry in plan.fetched.values() for it in entry.get("wheels", []))
+    has_compiled_wheel = any("-none-any.whl" not in it["url"] for it in wheels)
+    return RunPackages(
+        [(cache.directory() / name / item["sha256"], item) for name, part in parts.items() for item in part.items],
+        plan.torch,
+        _outside([*dict.fromkeys([*paths, *plan.paths])], copies, root),
+        _with_conda(plan.origin, active),
+        sum(part.packages for part in parts.values()),
+        has_compiled_wheel or any(part.is_compiled for part in parts.values()),
+        recipe if any(recipe.values()) else None,
+        len(plan.fetched),
+        locks.download_bytes(plan.fetched),
+    )
+
+
+def _with_conda(origin: str, active: conda.Active | None) -> str:
+    if not active or active.file:
+        return origin
+    return "the active conda environment" + ("" if origin.startswith(planning.INSTALLED) else f" and {origin}")
+
+
+def _recipe(
+    conda: Conda | None = None,
+    pixi: Pixi | None = None,
+    python: str = "",
+    fetched: Collection[locks.Entry] = (),
+    own: Sequence[Build] = (),
+) -> Recipe:
+    wheels = [entry for entry in fetched if locks.has_wheel(entry)]
+    sources = [entry for entry in fetched if not locks.has_wheel(entry)]
+    return {
+        "conda": conda,
+        "pixi": pixi,
+        "python": python,
+        "wheels": locks.text_of(wheels) if wheels else "",
+        "sources": locks.text_of(sources) if sources else "",
+        "builds": list(own),
+    }
+
+
+def _outside(paths: list[str], installed: Sequence[Path], root: Path) -> list[str]:
+    """The source of a package must not hide its installed copy, which has the compiled modules."""
+    hiding = {path for directory in installed for path in (directory, directory / "src")}
+    return [path for path in paths if root / path not in hiding]
 
 
 def _relative(sources: Sequence[Path | str], root: Path) -> set[str]:
     prefix = os.path.join(root, "")
     return {it.removeprefix(prefix).replace(os.sep, "/") for it in map(str, sources) if it.startswith(prefix)}
-
-
-def _shown(file: Path, root: Path, cwd: Path) -> str:
-    return os.path.relpath(file, cwd) if file.is_relative_to(root) else str(file)
-
-
-def _packages_of(plan: _Plan, paths: list[str], needs_gpu: bool) -> RunPackages:
-    parts = {name: site_packages.load(name) for name in plan.parts}
-    files = [(cache.directory() / name / item["sha256"], item) for name, part in parts.items() for item in part.items]
-    torch = next((part.torch for part in parts.values() if part.torch), None)
-    if needs_gpu:
-        hint = "Name a build with CUDA, such as torch==2.9.0+cu128, in a file for -r FILE, or leave out --gpus."
-        gpus.check_build(torch, plan.is_variant_pinned, "run", hint)
-    count = sum(part.packages for part in parts.values())
-    return RunPackages(files, torch, paths, plan.origin, count, any(part.is_compiled for part in parts.values()))
-
-
-def _plan(request: _Request, here: Installation) -> _Plan:
-    wanted = request.wanted
-    uv = Uv(wanted.directory())
-    sources = [uv.stamp, request.target.platform, bundle.VERSION]
-    of_files = [request.shown, wanted.lines, wanted.options(), wanted.stamp, request.why_installed, request.may_replace]
-    name = cache.key(_FORMAT, sources, of_files, [*map(sorted, request.used)], request.own, request.target, here.stamp)
-    plan = _Plan(*known) if (known := remembered.load(name)) else None
-    if plan and _is_current(plan, here):
-        return plan
-    try:
-        with cache.draft() as draft:
-            plan = _make_plan(request, here, Selector(here, set(request.own), uv, request.target, draft), sources)
-    except UvFailed as error:
-        raise refusal(error, request.target.platform) from None
-    remembered.store(name, plan)
-    return plan
-
-
-def _is_current(plan: _Plan, here: Installation) -> bool:
-    has_parts = all((cache.directory() / name).exists() for name in plan.parts)
-    return has_parts and all(site_packages.stamp_of(here.files_of(name)) == it for name, it in plan.editable.items())
-
-
-def _make_plan(request: _Request, here: Installation, selector: Selector, sources: object) -> _Plan:
-    if request.wanted or request.used.possible:
-        log.warning("choosing the versions of the packages")
-    selection, origin = _select(request, here, selector)
-    copied = [name for name in selection.copied if here.packages[name].paths]
-    editable = {name: site_packages.stamp_of(here.files_of(name)) for name in copied}
-    is_needed = selection.wanted.lines or selection.choice.names() or selection.copied or request.own
-    parts = site_packages.prepare(selection, selector, request.own, here, sources) if is_needed else []
-    notes = selection.choice.notes
-    if request.used.missing and origin.startswith(_INSTALLED):
-        missing = _some(sorted(request.used.missing))
-        notes.append(f"the code imports {missing}, which is not installed here: install it, or name it in -r FILE")
-    return _Plan(parts, origin, notes, selection.choice.is_variant_pinned, editable)
-
-
-def _select(request: _Request, here: Installation, selector: Selector) -> tuple[Selection, str]:
-    why = request.why_installed or (_outdated(request, here) if request.may_replace else "")
-    notes = []
-    if not why:
-        try:
-            selection = selector.with_used(selector.of_file(request.wanted), request.used)
-        except UvFailed as error:
-            if not request.may_replace or error.is_of_the_network():
-                raise
-            why = f"{request.shown} cannot be installed"
-            notes = [f"{request.shown} is not used, and `-r {request.shown}` shows all reasons: {error.summary()}"]
-        else:
-            added = f", and {_some(selection.added)} that the code uses" if selection.added else ""
-            return selection, request.shown + added
-    nothing = selector.of_file(FileRequirements([], request.wanted.directory()))
-    selection = selector.with_used(nothing, _with_companions(request, here))
-    selection.choice.notes[:0] = notes
-    return selection, f"{_INSTALLED} {why}"
-
-
-def _outdated(request: _Request, here: Installation) -> str:
-    """The code runs here with a later major version than the file pins, so its owner does not follow the file."""
-    for line in request.wanted.lines:
-        pinned, name = re.match(r"[\w.-]+\s*==\s*((\d+)[\w.+]*)\s*$", line), name_in(line)
-        if pinned and name in request.used.imported:
-            version = here.packages[name].version
-            if int(re.split(r"\D", version)[0] or 0) > int(pinned[2]):
-                return f"{request.shown} pins {name} {pinned[1]}, and this machine has {version}"
-    return ""
-
-
-def _with_companions(request: _Request, here: Installation) -> imports.Used:
-    """Without a file, nothing else says which plugins and optional packages the project needs."""
-    used = request.used
-    required = {name_in(line) for name in request.own if name in here.packages for line in here.packages[name].requires}
-    more = here.companions(used.imported) | (required & here.packages.keys())
-    return used._replace(possible=used.possible | more - {CLIENT})
-
-
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:_NAMED_MAX]) + (f" and {len(names) - _NAMED_MAX} more" if names[_NAMED_MAX:] else "")

@@ -1,17 +1,19 @@
 """What a project declares: its file of requirements, and its own package. No code of the project runs."""
 
+import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import installed
-from ..._functions.packages.requirements import Requirements, has_table, text_of
-from .. import own_settings
+from ..._functions.packages import cache, installed
+from ..._functions.packages.requirements import Requirements, document_of, has_table, text_of
+from ..uv_run import UvRun
 from .installation import Installation
 
 _UNREAD = ("setup.py", "setup.cfg", "environment.yml", "environment.yaml", "poetry.lock", "Pipfile", "pixi.toml")
+_SCRIPT_MARK = "# /// script"
 
 
 class Own(NamedTuple):
@@ -25,25 +27,73 @@ class Own(NamedTuple):
 class FileRequirements(Requirements):
     """A relative path in a file starts at `base`."""
 
-    def __init__(self, files: Sequence[Path], base: Path) -> None:
+    def __init__(self, base: Path, root: Path, here: Installation, uv: UvRun | None) -> None:
         super().__init__([])
         self._base = base
+        self._root = root
+        self._names_by_source = {Path(it.source): name for name, it in here.packages.items() if it.source}
+        self._uv = uv or UvRun([], [], "")
+        # The packages in the project that the files install.
+        self.directories: list[Path] = []
+
+    def add(self, files: Sequence[Path], lines: Sequence[str]) -> None:
         try:
             for file in files:
                 name, bracket, extras = file.name.partition("[")
-                super()._add_file(file.with_name(name), bracket + extras)
+                self._add_file(file.with_name(name), bracket + extras)
+            for line in [*lines, *self._uv.added]:
+                self._add_line(line, self._base, "the packages for pip")
         except CiroError as error:
             hint = "Name a requirements.txt, pyproject.toml or uv.lock with -r FILE. `pip freeze` writes such a file."
             raise CiroError(error.code, error.detail, error.hint and hint) from None
 
     def directory(self) -> Path:
-        return super().directory() if self.projects or self.locks else self._base
+        return super().directory() if self.projects or self.locked else self._base
+
+    def options(self) -> list[str]:
+        """Without a lock, uv knows only these of the options of `uv run`."""
+        chosen = (it for it in self._uv.choices if it.startswith(("--extra=", "--all-extras", "--group=")))
+        return [*super().options(), *(chosen if self.projects or not self.locked else [])]
+
+    def _groups(self) -> list[str]:
+        return self._uv.choices
 
     def _add_file(self, path: Path, extras: str = "") -> None:
-        """A directory with only a setup.py is left to the installation, which knows what that has declared."""
-        path = self._base / path
-        if not path.is_dir() or _lists_dependencies(path / "pyproject.toml") or not _declares_package(path):
+        path = Path(os.path.normpath(self._base / path))
+        if path.is_dir() and _declares_package(path):
+            self._add_package(path, extras)
+        elif _is_script_with_list(path):
+            self.stamp.append(text_of(path).partition(_SCRIPT_MARK)[2].partition("# ///")[0])
+            self.projects.append(path)
+        else:
             super()._add_file(path, extras)
+
+    def _add_package(self, directory: Path, extras: str) -> None:
+        """The dependencies of a setup.py are left to the installation, which knows what that has declared."""
+        if directory.is_relative_to(self._root):
+            self.directories.append(directory)
+        elif directory in self._names_by_source:
+            self.lines.append(self._names_by_source[directory])
+        else:
+            return self.lines.append(directory.as_uri() + extras)
+        if _lists_dependencies(directory / "pyproject.toml"):
+            super()._add_file(directory, extras)
+        return None
+
+    def _add_project(self, path: Path, extras: str) -> None:
+        """A member of a workspace has its versions from the lock above it."""
+        above = (it for it in directories(self._root, path.parent)[1:] if (it / "uv.lock").is_file())
+        workspace = next(above, None)
+        lock = text_of(workspace / "uv.lock") if workspace else ""
+        member = path.parent.relative_to(workspace).as_posix() if workspace else ""
+        if (
+            not workspace
+            or "[manifest]" not in lock
+            or not re.search(rf'(editable|virtual) = "{re.escape(member)}"', lock)
+        ):
+            return super()._add_project(path, extras)
+        self.stamp.append(cache.key(lock))
+        return self._add_lock(path.parent, workspace, extras)
 
 
 def directories(root: Path, cwd: Path) -> list[Path]:
@@ -51,7 +101,11 @@ def directories(root: Path, cwd: Path) -> list[Path]:
     return [it for it in [cwd, *cwd.parents] if it.is_relative_to(root)]
 
 
-def find_file(root: Path, cwd: Path) -> Path | None:
+def find_file(root: Path, cwd: Path, command_of_uv: Sequence[str] | None = None) -> Path | None:
+    """`uv run` takes the list in a script's first comment before the project's."""
+    script = cwd / command_of_uv[1] if command_of_uv and command_of_uv[0] == "python" and command_of_uv[1:] else None
+    if script and _is_script_with_list(script):
+        return script
     for directory in directories(root, cwd):
         if (directory / "uv.lock").is_file() and (directory / "pyproject.toml").is_file():
             return directory / "uv.lock"
@@ -77,8 +131,34 @@ def own_packages(root: Path, cwd: Path, files: set[str], here: Installation) -> 
         if package.source and _has_files(root, Path(package.source), files):
             paths += map(Path, package.paths or [package.source, f"{package.source}/src"])
             own.setdefault(name, Own(package.version, package.entry_points))
+    # PYTHONPATH or a .pth file names these. The first is the directory of the program that was asked.
+    added = (Path(it).absolute() for it in here.home.path[1:])
+    paths[:0] = [it for it in added if not installed.is_installed_path(it)]
     relative = [it.resolve().relative_to(root.resolve()).as_posix() for it in paths if _has_files(root, it, files)]
     return own, list(dict.fromkeys(relative))
+
+
+def installed_directories(root: Path, wanted: FileRequirements, of_lock: list[Path], here: Installation) -> list[Path]:
+    """The packages in the project that its files install, or that are installed here."""
+    by_uv = [it.directory for it in wanted.locked if has_table(it.directory / "pyproject.toml", "build-system")]
+    sources = [Path(it.source) for it in here.packages.values() if it.source]
+    found = dict.fromkeys([*wanted.directories, *of_lock, *by_uv, *sources])
+    return [it for it in found if it.is_relative_to(root) and not it.is_relative_to(here.home.prefix) and it.is_dir()]
+
+
+def with_packages_in(
+    directories: list[Path], own: dict[str, Own], here: Installation, built: list[Path]
+) -> dict[str, Own]:
+    """The packages in `built` bring their own metadata."""
+    found = {it: _in_pyproject(it / "pyproject.toml") for it in directories}
+    left_out = {name for it in built for name in found[it]}
+    left_out |= {name for name, it in here.packages.items() if Path(it.source) in built}
+    every = {name: it for packages in found.values() for name, it in packages.items()} | own
+    return {name: it for name, it in every.items() if name not in left_out}
+
+
+def _is_script_with_list(path: Path) -> bool:
+    return path.suffix == ".py" and path.is_file() and f"\n{_SCRIPT_MARK}\n" in f"\n{text_of(path)}"
 
 
 def _has_files(root: Path, directory: Path, files: set[str]) -> bool:
@@ -103,10 +183,7 @@ def _declares_package(directory: Path) -> bool:
 
 def _in_pyproject(path: Path) -> dict[str, Own]:
     """For a dynamic version, only an installation gives the metadata."""
-    try:
-        project = own_settings.parse(text_of(path), path).get("project", {})
-    except (FileNotFoundError, CiroError):
-        return {}
+    project = document_of(path).get("project", {})
     if "name" not in project or "version" not in project:
         return {}
     groups = {"console_scripts": project.get("scripts", {}), **project.get("entry-points", {})}

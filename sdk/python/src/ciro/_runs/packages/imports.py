@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from . import mentions
+from .home import PYTHON
 from .installation import CLIENT, Installation
 
 _SCRIPTS = (".py", ".sh", ".bash", ".ipynb", ".mk", "Makefile", "makefile")
@@ -33,6 +34,8 @@ class Used(NamedTuple):
     possible: set[str]
     # The modules that it cannot start without, and that are not installed.
     missing: set[str]
+    # Whether it certainly starts Python.
+    has_python: bool
 
 
 def used_by(
@@ -92,12 +95,14 @@ class _Search:
             self._add_files([it for name in ("Makefile", "makefile") for it in self._find_files(name, self._start)])
         missing = self._follow_certain(named)
         certain = set(self._packages)
+        words = (word for found, _ in self._found for word in found.words)
+        has_python = bool(certain) or any(PYTHON.fullmatch(word) or word.endswith(".py") for word in words)
         self._follow_all(lambda found: [*found.required, *found.optional])
         imported = set(self._packages)
         is_known = "-c" in command or any(it.endswith(".py") for it in self._seen)
         self._guess(not is_known or any(word in _TEST_RUNNERS for word in named.words))
         undeclared = {it for name in self._packages for it in _UNDECLARED.get(name, []) if it in self._here.packages}
-        return Used(certain, imported, (self._packages | undeclared) - {CLIENT} | imported, missing)
+        return Used(certain, imported, (self._packages | undeclared) - {CLIENT} | imported, missing, has_python)
 
     def files(self, command: Sequence[str]) -> set[str]:
         """After `run`. Tests and documentation count only if the command is about them."""

@@ -1,4 +1,4 @@
-"""What is installed beside this client: which package has a module or a program, and what that package needs.
+"""What the project's Python has installed: which package has a module or a program, and what that package needs.
 
 The metadata is read once. It is read again when a package is installed, removed or replaced.
 """
@@ -7,7 +7,6 @@ import ast
 import json
 import os
 import re
-import sys
 import urllib.parse
 import urllib.request
 from collections.abc import Iterable
@@ -15,7 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..._functions.packages import cache, installed, pure
+from ..._functions.packages.requirements import name_in
 from . import remembered
+from .home import Home
 
 CLIENT = "ciro-client"
 _FORMAT = 1
@@ -47,12 +48,13 @@ class Package(NamedTuple):
 
 
 class Installation:
-    def __init__(self) -> None:
-        self.stamp = cache.key(_FORMAT, [found for path in sys.path if (found := _metadata_in(path))])
-        name = cache.key("installation", sys.executable)
+    def __init__(self, home: Home) -> None:
+        self.home = home
+        self.stamp = cache.key(_FORMAT, [found for path in home.path if (found := _metadata_in(path))])
+        name = cache.key("installation", home.prefix)
         stamp, packages = remembered.load(name) or (None, {})
         if stamp != self.stamp:
-            packages = {name: _describe(name, it) for name, it in installed.everything().items()}
+            packages = {name: _describe(name, it) for name, it in self.distributions().items()}
             remembered.store(name, [self.stamp, packages])
         self.packages = {name: Package(*it) for name, it in packages.items()}
         self.programs = {program: name for name, it in self.packages.items() for program in it.programs}
@@ -61,6 +63,10 @@ class Installation:
             for module in package.modules:
                 self._by_module.setdefault(module, []).append(name)
         self.top_modules = {module.partition(".")[0] for module in self._by_module}
+
+    def distributions(self) -> dict[str, installed.Installed]:
+        """It reads their metadata."""
+        return installed.everything(self.home.path)
 
     def providers(self, module: str) -> list[str]:
         while module and module not in self._by_module:
@@ -94,12 +100,8 @@ class Installation:
     def files_of(self, name: str) -> dict[str, Path]:
         package = self.packages[name]
         if not package.paths:
-            return pure.files_of(installed.everything()[name].distribution)
+            return pure.files_of(self.distributions()[name].distribution)
         return pure.files_of_modules([it.replace(".", "/") for it in package.modules], [*map(Path, package.paths)])
-
-
-def name_in(requirement: str) -> str:
-    return installed.normalized(re.split(r"[^\w.-]", requirement)[0])
 
 
 def _metadata_in(directory: str) -> list[object]:

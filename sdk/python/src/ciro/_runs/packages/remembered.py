@@ -9,7 +9,7 @@ from ..._functions.packages import cache
 def load(name: str) -> Any:
     """None if there is no such file, or if a crash has damaged it."""
     try:
-        return json.loads((cache.directory() / name).read_bytes())
+        return json.loads(cache.use(name).read_bytes())
     except (FileNotFoundError, ValueError):
         return None
 

@@ -9,19 +9,16 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import bundle, installed, pure
+from ..._functions.packages import bundle, pure
 from ..._functions.packages.indexes import Uv, UvFailed, without_credentials
-from ..._functions.packages.requirements import Requirements
-from ..._functions.packages.resolver import Choice, Resolver
+from ..._functions.packages.locks import Entry, Target
+from ..._functions.packages.requirements import Requirements, name_in
+from ..._functions.packages.resolver import Choice, Resolver, TorchWish
+from . import reach
 from .imports import Used
-from .installation import Installation, name_in
+from .installation import Installation
 
 _NOT_IN_INDEX = re.compile(r"([\w.-]+)\s+was\s+not\s+found\s+in\s+the")
-
-
-class Target(NamedTuple):
-    platform: str
-    needs_gpu: bool
 
 
 class Selection(NamedTuple):
@@ -34,16 +31,29 @@ class Selection(NamedTuple):
     provided: set[str]
     # The used packages that the file lacks.
     added: list[str]
+    # The packages in the project that the lock names.
+    directories: list[Path]
 
 
 class Selector:
-    """It writes its files into `draft`. `own` are the names of the project's own packages."""
+    """It writes its files into `draft`. No index is asked for the names in `own`: the project or conda has them."""
 
-    def __init__(self, here: Installation, own: set[str], uv: Uv, target: Target, draft: Path) -> None:
-        self._here, self._own, self._uv, self._target, self._draft = here, own, uv, target, draft
+    def __init__(
+        self, here: Installation, own: set[str], uv: Uv, target: Target, draft: Path, root: Path, workers_build: bool
+    ) -> None:
+        self._here = here
+        self._own = own
+        self._uv = uv
+        self._target = target
+        self._draft = draft
+        self._root = root
+        self._workers_build = workers_build
 
     def resolver(self, wanted: Requirements, provided: set[str]) -> Resolver:
-        return Resolver(wanted, self._uv, *self._target, self._draft, provided)
+        return Resolver(wanted, self._uv, self._target, self._draft, self._here.distributions(), provided)
+
+    def with_torch(self, selection: Selection, torch: TorchWish) -> Selection:
+        return self._locked(selection.wanted, selection.copied, selection.added, torch)
 
     def of_file(self, wanted: Requirements) -> Selection:
         """As with pip, a package from a directory or from git satisfies a line that has its name."""
@@ -54,7 +64,7 @@ class Selector:
 
     def with_used(self, declared: Selection, used: Used) -> Selection:
         """A package that the code may never load is left out if workers cannot get it."""
-        present = declared.choice.names() | declared.provided
+        present = declared.choice.lock.keys() | declared.provided
         certain = {name for name in used.certain if not self._is_present(name, present)}
         possible = {name for name in used.possible if not self._is_present(name, present)} - certain
         notes = list[str]()
@@ -102,32 +112,56 @@ class Selector:
             ]
             lines += [line for name in sorted(copied) for line in self._here.packages[name].requires]
             wanted.lines = [*base.lines, *lines]
-            provided = copied | self._own
-            for name in sorted(copied):
-                self._check_pure(name)
             try:
-                choice = self.resolver(wanted, provided).resolve() if wanted else Choice({}, [], False, "", {}, [], [])
+                return self._locked(wanted, copied, added, None)
             except UvFailed as error:
                 # conda or the system may have installed a package that no index has.
                 unlisted = set(_NOT_IN_INDEX.findall(str(error))) & self._here.with_dependencies(names) - copied
                 if not unlisted:
                     raise
                 direct = direct | unlisted
-                continue
-            return Selection(wanted, choice, copied, provided, added)
+
+    def _locked(self, wanted: Requirements, copied: set[str], added: list[str], torch: TorchWish | None) -> Selection:
+        """A directory leaves the lock if it is in the project, or if its package is installed here."""
+        for name in sorted(copied):
+            self._check_pure(name)
+        resolver = self.resolver(wanted, copied | self._own)
+        choice = resolver.resolve(self._is_built_elsewhere, torch) if wanted else Choice({}, False, {}, [])
+        taken = {name: _directory_of(entry) for name, entry in choice.lock.items() if self._is_taken_as_it_is(entry)}
+        inside = {name: path for name, path in taken.items() if path.is_relative_to(self._root)}
+        for name in taken:
+            del choice.lock[name]
+            if name not in inside:
+                self._check_pure(name)
+        copied = copied | (taken.keys() - inside)
+        return Selection(wanted, choice, copied, {*copied, *self._own, *inside}, added, [*inside.values()])
+
+    def _is_built_elsewhere(self, entry: Entry) -> bool:
+        return self._is_taken_as_it_is(entry) or (self._workers_build and reach.is_public(entry))
+
+    def _is_taken_as_it_is(self, entry: Entry) -> bool:
+        if "directory" not in entry:
+            return False
+        package = self._here.packages.get(entry["name"])
+        is_installed = package is not None and Path(package.source).resolve() == _directory_of(entry).resolve()
+        return is_installed or _directory_of(entry).is_relative_to(self._root)
 
     def _is_compiled_wheel(self, name: str) -> bool:
         url = self._here.packages[name].url
         return url.endswith(".whl") and not url.endswith("-none-any.whl")
 
     def _check_pure(self, name: str) -> None:
-        if file := pure.compiled_among(installed.everything()[name], self._here.files_of(name)):
+        if file := pure.compiled_among(self._here.distributions()[name], self._here.files_of(name)):
             origin = without_credentials(self._here.packages[name].url) or "no index"
             raise UvFailed(f"{name} comes from {origin} without a wheel, and has the compiled file {file}")
 
 
-def refusal(error: UvFailed, platform: str) -> CiroError:
-    detail = f"the packages cannot be installed for Python {bundle.VERSION} on Linux {platform}:\n{error}"
+def _directory_of(entry: Entry) -> Path:
+    return Path(entry["directory"]["path"])
+
+
+def refusal(error: UvFailed, target: Target) -> CiroError:
+    detail = f"the packages cannot be installed for Python {target.minor_python()} on Linux {target.platform}:\n{error}"
     if error.is_of_the_network():
         return CiroError("packages", detail, "Check that this machine reaches the package index, and try again.")
     hint = bundle.advice_on(str(error), "--image IMAGE --no-packages")

@@ -1,4 +1,4 @@
-"""Installs the selected packages of a run for the workers, and keeps them ready for upload.
+"""Installs the packages of a run that its worker does not fetch, and keeps them ready for upload.
 
 PyTorch and its libraries are a directory of their own, which a .pth file in the first one names. So another small
 package costs no new installation, upload or unpacking of PyTorch.
@@ -10,16 +10,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ..._functions.packages import bundle, cache, gpus, installed, pure
+from ..._functions.packages import bundle, cache, gpus, packed, pure
+from ..._functions.packages.locks import Target
 from ..._transport import log
 from .declared import Own
-from .installation import Installation, name_in
+from .installation import Installation
 from .selection import Selection, Selector
 
 NAME = ".ciro-site"
 _TORCH_NAME = ".ciro-site-torch"
 _OF_TORCH = re.compile(r"torch|(pytorch-)?triton|nvidia-.*|cuda-.*")
-_FORMAT = 1
+_FORMAT = 2
 # A larger installation says what takes its time.
 _QUIET_FILES_MAX = 2000
 
@@ -36,24 +37,25 @@ class Part(NamedTuple):
 
 
 def prepare(
-    selection: Selection, selector: Selector, own: dict[str, Own], here: Installation, sources: object
+    selection: Selection, names: set[str], selector: Selector, own: dict[str, Own], here: Installation, target: Target
 ) -> list[str]:
-    """Returns the names of the parts in the cache. `sources` stands for the indexes and the platform."""
-    wanted, choice = selection.wanted, selection.choice
-    resolver = selector.resolver(wanted, selection.provided)
-    of_torch = {it for it in choice.versions if _OF_TORCH.fullmatch(it)} if "torch" in choice.versions else set()
-    others = choice.names() - of_torch
+    """Returns the names of the parts in the cache. Of the lock's packages, they have those in `names`."""
+    choice = selection.choice
+    of_torch = set(filter(_OF_TORCH.fullmatch, names)) if "torch" in names else set()
+    others = names - of_torch
 
     def key(names: set[str], *more: object) -> str:
-        lines = [it for it in wanted.lines if it[0] == "-" or ("--hash" in it and name_in(it) in names)]
-        releases = {name: [choice.versions.get(name), choice.built.get(name)] for name in names}
-        return cache.key(_FORMAT, sources, releases, lines, choice.options, choice.glibc, *more)
+        releases = {name: choice.built.get(name) or choice.lock[name] for name in names}
+        return cache.key(_FORMAT, target.platform, target.minor_python(), bundle.VERSION, releases, *more)
+
+    def install(names: set[str], tree: Path) -> None:
+        if names:
+            selector.resolver(selection.wanted, selection.provided).install(choice, names, tree)
 
     def fill(tree: Path) -> None:
-        if others or wanted.lines:
-            resolver.install(choice, tree, without=of_torch)
+        install(others, tree)
         for name in selection.copied:
-            pure.copy(installed.everything()[name], name, here.files_of(name), tree)
+            pure.copy(here.distributions()[name], name, here.files_of(name), tree)
         bundle.make_portable(tree)
         for name, it in own.items():
             metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {it.version}\n"
@@ -62,13 +64,12 @@ def prepare(
             _link_torch(load(key(of_torch)), tree)
 
     def fill_torch(tree: Path) -> None:
-        resolver.install(choice, tree, without=others)
+        install(of_torch, tree)
         bundle.make_portable(tree)
 
     parts = [_cached(key(of_torch), _TORCH_NAME, fill_torch)] if of_torch else []
-    direct = [wanted.stamp, wanted.lines] if choice.direct else []
     copies = {name: stamp_of(here.files_of(name)) for name in selection.copied}
-    return [_cached(key(others, parts, direct, copies, own), NAME, fill), *parts]
+    return [_cached(key(others, parts, copies, own), NAME, fill), *parts]
 
 
 def load(name: str) -> Part:
@@ -81,7 +82,7 @@ def stamp_of(files: dict[str, Path]) -> str:
 
 
 def _cached(name: str, top: str, fill: Callable[[Path], None]) -> str:
-    if not (cache.directory() / name).exists():
+    if not cache.has(name):
         with cache.draft() as draft:
             (draft / "tree").mkdir()
             fill(draft / "tree")
@@ -101,7 +102,7 @@ def _pack(tree: Path, top: str, to: Path) -> Part:
     torch = gpus.torch_in(tree)
     count = len(list(tree.glob("*.dist-info")))
     is_compiled = any(it.suffix == ".so" for it in files)
-    return Part(bundle.pack(tree, top, to), torch, count, is_compiled, scripts)
+    return Part(packed.pack(tree, top, to), torch, count, is_compiled, scripts)
 
 
 def _link_torch(part: Part, tree: Path) -> None:
