@@ -27,6 +27,7 @@ case "$*" in
   *--id=GPU-a) echo '    Minor Number : 1' ;;
   *--id=GPU-b) echo '    Minor Number : 0' ;;
   -L) echo stand-in ;;
+  '') echo 'CUDA Version: 13.0 |' ;;
 esac
 """
 CONFIG = """

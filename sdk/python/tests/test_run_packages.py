@@ -1,8 +1,10 @@
 """The packages of a run: which are chosen, how those without a wheel arrive, and what the cache notices."""
 
+import contextlib
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -10,11 +12,14 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from test_projects import install_here, sent, server, write  # noqa: F401
+from test_projects import install_here, publish, sent, server, write  # noqa: F401
 
 from ciro import CiroError
-from ciro._functions.packages import indexes
-from ciro._runs.packages import for_run
+from ciro._functions.packages import cache, indexes, packed
+from ciro._runs import command_line
+from ciro._runs.packages import Project, for_run, home, reach, torch_builds
+from ciro._runs.packages.planning import Workers
+from ciro._runs.packages.torch_builds import Gpu
 
 
 @pytest.fixture(autouse=True)
@@ -74,18 +79,26 @@ def project(files):
     write({f"project/{name}": text for name, text in files.items()})
 
 
-def prepare(command="python train.py", cwd=".", requirements=(), has_image=False, needs_gpu=False):
+def prepare(command="python train.py", cwd=".", requirements=(), needs_gpu=False, gpus=(), **workers):
     root = Path("project").absolute()
     sources = [path for path in root.rglob("*") if path.is_file()]
     named = [root / name for name in requirements]
-    options = {"has_image": has_image, "platform": "x86_64", "needs_gpu": needs_gpu}
-    return for_run(root, root / cwd, command.split(), sources, named, **options)
+    typed = command_line.parse(command.split())
+    offered = [Gpu("any", "", "", 1)] if needs_gpu else list(gpus)
+    project = Project(root, root / cwd, typed.words, sources, named, home.own(), typed.uv)
+    return for_run(project, Workers("x86_64", offered, **workers))
+
+
+@contextlib.contextmanager
+def archive_at(path):
+    with packed.opened(path) as file, tarfile.open(fileobj=file) as tar:
+        yield tar
 
 
 def releases(packages):
     names = []
     for path, item in packages.files:
-        with tarfile.open(path) as tar:
+        with archive_at(path) as tar:
             names += [it.removesuffix(".dist-info") for it in tar.getnames() if it.endswith(".dist-info")]
         assert item["name"].startswith(".ciro-site")
     assert len(names) == packages.count
@@ -96,7 +109,7 @@ def output_with(packages, *command):
     """Runs a command that has only these packages, and the project's paths."""
     top = Path(f"worker-{packages.files[0][1]['sha256']}").absolute()
     for path, item in packages.files:
-        with tarfile.open(path) as tar:
+        with archive_at(path) as tar:
             tar.extraction_filter = lambda member, _: member
             tar.extractall(top / item["name"])
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", top / "venv"], check=True)
@@ -254,7 +267,8 @@ def test_what_is_installed_from_elsewhere_is_copied_and_no_index_is_asked(server
     write({"tools/src/tools/__init__.py": "VERSION = 'newer'"})
     packages = prepare()
     assert output_with(packages, "python", "train.py") == "1 newer" and "building" not in caplog.text
-    assert not any(text in packages.files[0][0].read_bytes() for text in [b"hunter2", bytes(tmp_path)])
+    with packed.opened(packages.files[0][0]) as file:
+        assert not re.search(b"hunter2|" + re.escape(bytes(tmp_path)), file.read())
     assert not [path for path in server.asked if "forked" in path or "tools" in path]
 
 
@@ -311,3 +325,115 @@ def test_torch_stays_the_same_upload_when_another_package_is_added():
     assert output_with(second, "torchrun") == "ran"
     with pytest.raises(CiroError, match=r"(?s)the run reserves a GPU.*-r FILE"):
         prepare(needs_gpu=True)
+
+
+def commit_in(directory, files):
+    write({f"{directory}/{name}": text for name, text in files.items()})
+    for step in ["init -qb main", "add .", "-c user.name=a -c user.email=a@example.com commit -qm next"]:
+        subprocess.run(["git", *step.split()], cwd=directory, check=True, capture_output=True)
+    return subprocess.check_output(["git", "rev-parse", "HEAD"], cwd=directory, text=True).strip()
+
+
+def test_a_branch_that_has_moved_stays_at_the_installed_commit(tmp_path):
+    url = f"{tmp_path.as_uri()}/repository"
+    first = commit_in("repository", source_of(release("metric", is_here=False, is_listed=False)))
+    commit_in("repository", source_of(release("metric", "2", is_here=False, is_listed=False)))
+    origin = {"url": url, "vcs_info": {"vcs": "git", "commit_id": first, "requested_revision": "main"}}
+    release("metric", is_listed=False, origin=json.dumps(origin))
+    project({"train.py": "import metric", "requirements.txt": f"metric @ git+{url}@main"})
+    assert releases(prepare()) == "metric-1"
+
+
+def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_member(server):  # noqa: F811
+    for name in ["alpha", "beta", "gamma", "delta"]:
+        release(name, is_here=False)
+    member = """
+        [project]
+        name = "member"
+        version = "1"
+        dependencies = ["alpha", "sibling"]
+        optional-dependencies = { viz = ["beta"] }
+        [dependency-groups]
+        dev = ["gamma"]
+        [tool.uv.sources]
+        sibling = { workspace = true }
+        """
+    project({"pyproject.toml": '[tool.uv.workspace]\nmembers = ["a", "b"]', "a/pyproject.toml": member})
+    project({"b/pyproject.toml": '[project]\nname = "sibling"\nversion = "1"', "b/sibling.py": "", "a/train.py": ""})
+    lock = [sys.executable, "-m", "uv", "lock", "--quiet", "--default-index", f"{server.url}/public"]
+    subprocess.run(lock, cwd="project", check=True)
+    release("alpha", "2", is_here=False)
+    usual = prepare(cwd="a")
+    assert releases(usual) == "alpha-1 gamma-1 member-1 sibling-1" and "b" in usual.paths
+    chosen = prepare("uv run --frozen --extra viz --no-dev --with delta train.py", cwd="a")
+    assert releases(chosen) == "alpha-1 beta-1 delta-1 member-1 sibling-1"
+    project({"a/alone.py": '# /// script\n# dependencies = ["delta"]\n# ///\n'})
+    assert "delta-1" in releases(prepare("uv run alone.py", cwd="a"))
+    with pytest.raises(CiroError, match="--env-file"):
+        prepare("uv run --env-file .env train.py")
+
+
+@pytest.mark.parametrize(("index", "version"), [("whl/cu124", "2"), ("private", "1")])
+def test_only_pytorchs_index_hides_no_later_release(server, index, version):  # noqa: F811
+    publish(index, "helper", "1")
+    release("helper", "2")
+    project({"train.py": "", "requirements.txt": f"--extra-index-url {server.url}/{index}\nhelper"})
+    assert releases(prepare()) == f"helper-{version}"
+
+
+def test_pytorch_is_chosen_for_most_workers_and_a_pin_that_fits_none_is_refused(caplog):
+    for version, runtime in [("2.16.0", "nvidia-cuda-runtime==13.2"), ("2.10.0", "nvidia-cuda-runtime-cu12==12.8")]:
+        release("torch", version, needs=[runtime], is_here=False)
+        release(*runtime.split("=="), is_here=False)
+    old, new = Gpu("RTX 3090", "12.4", "8.6", 2), Gpu("RTX 5090", "13.0", "12.0", 1)
+    project({"train.py": "", "requirements.txt": "torch"})
+    assert prepare(gpus=[new]).torch == {"version": "2.16.0", "cuda": "13.2"}
+    with pytest.MonkeyPatch.context() as patched:
+        # The tests do not ask PyTorch's own index.
+        patched.setattr(torch_builds, "_BUILDS", [it for it in torch_builds._BUILDS if not it.variant])
+        assert prepare(gpus=[old, new]).torch == {"version": "2.10.0", "cuda": "12.8"}
+        assert "because torch 2.16.0 for CUDA 13.2 fits 1 of the 3 workers" in caplog.text
+        project({"requirements.txt": "torch==2.16.0"})
+        assert prepare(gpus=[old, new]).torch["version"] == "2.16.0"
+        caplog.clear()
+        with pytest.raises(CiroError, match=r"(?s)driver for CUDA 12\.4.*Use torch==2\.10\.\* from PyPI"):
+            prepare(gpus=[old])
+    assert "installing" not in caplog.text
+
+
+def test_versions_of_an_environment_share_their_bytes_and_the_oldest_go_above_the_limit(monkeypatch):
+    def kept_bytes():
+        return sum({it.st_ino: it.st_size for it in map(Path.stat, cache.directory().rglob("*"))}.values())
+
+    def with_packages(text):
+        project({"train.py": "", "requirements.txt": text})
+        return prepare().files[0][0]
+
+    for name in ("large", "other"):
+        release(name, files={f"{name}/data.bin": name * 200_000}, is_here=False)
+    release("small", is_here=False)
+    first, second = with_packages("large"), with_packages("large\nsmall")
+    assert first != second and 1_000_000 < kept_bytes() < 1_500_000
+    monkeypatch.setattr(cache, "_BYTES_MAX", 1_500_000)
+    for entry in cache.directory().iterdir():
+        os.utime(entry, (1, 1))
+    third = with_packages("other")
+    assert (first.exists(), second.exists(), third.exists()) == (False, False, True) and kept_bytes() < 1_500_000
+    assert with_packages("large").exists() and third.exists()
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "https://me:secret@files.pythonhosted.org/a-1-py3-none-any.whl",
+        "https://203.0.113.9/a-1-py3-none-any.whl?signature=x",
+        "https://203.0.113.9/Xy7kQ2mPz9LwR4tB/lab/a-1-py3-none-any.whl",
+        "http://10.1.2.3/a-1-py3-none-any.whl",
+        "http://nas/a-1-py3-none-any.whl",
+        "file:///wheels/a-1-py3-none-any.whl",
+    ],
+)
+def test_an_address_with_a_secret_or_without_a_public_host_is_private_even_if_it_answers(url, monkeypatch):
+    monkeypatch.setattr(reach, "_is_open_file", lambda _: True)
+    assert not reach.is_public({"name": "a", "wheels": [{"url": url}]})
+    assert reach.is_public({"name": "a", "wheels": [{"url": "https://203.0.113.9/a/a-1-py3-none-any.whl"}]})
