@@ -14,7 +14,8 @@ set -euo pipefail
 
 SDK=$ROOT/sdk/python
 PACKAGES=(pandas==3.1.2 uv==0.14.1 cloudpickle==3.1.3 openai==3.80.0 numpy==2.6.0 aiohttp==3.14.5 cryptography==51.0.1 tqdm==4.70.2
-  typing_extensions==4.16.0 loky==3.7.0 pytest==9.2.0 pytest-xdist==3.9.0 mypy==2.5.0 ruff==0.17.9 types-tqdm==4.70.0.20270102)
+  typing_extensions==4.16.0 loky==3.7.0 pytest==9.2.0 pytest-xdist==3.9.0 mypy==2.5.0 ruff==0.17.9 types-tqdm==4.70.0.20270102
+  packaging==26.4 pyyaml==6.0.5 tomli-w==1.2.0 types-pyyaml==6.0.12.20261230)
 
 use_tools() {
   local tools
@@ -31,7 +32,7 @@ use_programs() {
 check() {
   local example
   local -a examples=("$ROOT"/examples/*/{client,submit,sweep}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
-  local -a benchmarks=({calls,calls_client,distance,links,machines,sandbox,second_run,shell_in_job,turns}.py)
+  local -a benchmarks=({calls,calls_client,distance,first_run,links,machines,sandbox,second_run,shell_in_job,turns}.py)
   cd "$SDK"
   ruff check --no-cache . "${examples[@]}"
   ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"
