@@ -224,7 +224,7 @@ def test_the_file_of_conda_makes_the_environment_with_its_part_for_pip(user):
         dependencies:
           - python=3.11
           - pip
-          - pip: [-r more.txt, -e .]
+          - pip: [-r requirements.txt, -e .]
         variables: {MODE: fast}
         """
     package = {
@@ -232,11 +232,11 @@ def test_the_file_of_conda_makes_the_environment_with_its_part_for_pip(user):
         "code/net.py": "",
     }
     train = "import net, os, six, sys; print(sys.version_info[1], six.__version__, os.environ['MODE'])"
-    user.write({"environment.yml": file, "more.txt": "six==1.16.0", "train.py": train, **package})
+    user.write({"environment.yml": file, "requirements.txt": "six==1.16.0", "train.py": train, **package})
     for is_first in (True, False):
         done = user.run("--memory", "2g", "python", "train.py")
         assert done.stdout == "11 1.16.0 fast\n" and ("installing" in done.stderr) == is_first and user.fetched() == {}
-    user.write({"more.txt": "six==1.17.0"})
+    user.write({"requirements.txt": "six==1.17.0"})
     assert user.run("--memory", "2g", "python", "train.py").stdout == "11 1.17.0 fast\n"
 
 

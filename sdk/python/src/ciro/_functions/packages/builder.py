@@ -9,7 +9,6 @@ import importlib.metadata
 import json
 import os
 import re
-import sys
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path
@@ -28,8 +27,12 @@ _NOT_BUILT = re.compile(r"Failed\s+to\s+(?:download\s+and\s+)?build\s+`(([\w.-]+
 
 
 class Builder:
-    def __init__(self, wanted: Requirements, uv: Uv, here: Mapping[str, Installed], draft: Path) -> None:
-        self._wanted, self._uv, self._here, self._draft = wanted, uv, here, draft
+    def __init__(self, wanted: Requirements, uv: Uv, here: Mapping[str, Installed], python: str, draft: Path) -> None:
+        self._wanted = wanted
+        self._uv = uv
+        self._here = here
+        self._python = python
+        self._draft = draft
 
     def provide(self, entry: Entry) -> str:
         """Returns the name of a directory in the cache. An error starts as uv's own for a failed build does."""
@@ -54,7 +57,7 @@ class Builder:
         as_copy = {"directory": entry["directory"] | {"editable": False}} if "directory" in entry else {}
         (work / "pylock.toml").write_text(locks.text_of([entry | as_copy]), "utf-8")
         # The user's own installations must not get a wheel without its extensions from uv's cache.
-        flags = ["--preview-features=pylock", "--no-cache", "--python", sys.executable]
+        flags = ["--preview-features=pylock", "--no-cache", "--python", self._python]
         variables = self._wanted.index_variables() | _NO_COMPILERS
         files: list[str | Path] = ["--requirements", work / "pylock.toml", "--target", work / "site"]
         self._uv.run("pip", "install", *files, *flags, env=variables)

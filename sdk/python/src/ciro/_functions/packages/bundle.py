@@ -84,7 +84,7 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
 
     Returns the directory, and whether PyTorch's variant is pinned.
     """
-    target = Target(platform, FULL_VERSION, needs_gpu)
+    target = Target(platform, FULL_VERSION, needs_gpu, sys.executable)
     uv = Uv(wanted.directory()) if wanted else None
     choice = _chosen(wanted, uv, target) if uv else Choice({}, False, {}, [])
     # The modules of an editable package are sent as the project's own.

@@ -23,6 +23,7 @@ else:
 
 # Minor versions of glibc. Wheels for the first run on most workers, and the default image has the second.
 GLIBC, NEWER_GLIBC = 34, 39
+_PYPI, _FILES_OF_PYPI = "https://pypi.org/simple", "https://files.pythonhosted.org/"
 _SOURCES = ("sdist", "archive", "directory", "vcs")
 
 # An item of the file's `packages`.
@@ -37,13 +38,15 @@ class Target(NamedTuple):
     # Such as 3.12.3.
     python: str
     needs_gpu: bool
+    # That Python on this machine. uv builds with it.
+    interpreter: str
 
     def minor_python(self) -> str:
         return ".".join(self.python.split(".")[:2])
 
     def options(self, glibc: int) -> list[str]:
         """For uv."""
-        return ["--python-version", self.python, "--python-platform", f"{self.platform}-manylinux_2_{glibc}"]
+        return ["--python", self.interpreter, "--python-platform", f"{self.platform}-manylinux_2_{glibc}"]
 
 
 def parse(text: str, base: Path, target: Target) -> Lock:
@@ -63,9 +66,13 @@ def parse(text: str, base: Path, target: Target) -> Lock:
 
 
 def text_of(entries: Iterable[Mapping[str, Any]]) -> str:
-    """It leaves out the address of each index, which may have a token."""
-    packages = [{key: value for key, value in entry.items() if key != "index"} for entry in entries]
+    packages = [_with_known_index(dict(entry)) for entry in entries]
     return tomli_w.dumps({"lock-version": "1.0", "created-by": "ciro", "packages": packages})
+
+
+def is_of_pypi(entry: Entry) -> bool:
+    urls = [source.get("url", "") for source in sources_of(entry)]
+    return is_from_index(entry) and bool(urls) and all(url.startswith(_FILES_OF_PYPI) for url in urls)
 
 
 def sources_of(entry: Entry) -> list[dict[str, Any]]:
@@ -104,6 +111,12 @@ def release_of(entry: Entry) -> str:
     (source,) = sources_of(entry)
     place = source.get("url") or Path(source["path"]).as_uri()
     return f"{entry['name']} @ git+{place}@{source['commit-id']}" if "vcs" in entry else f"{entry['name']} @ {place}"
+
+
+def _with_known_index(entry: Entry) -> Entry:
+    """Another index's address may have a token. With PyPI's, uv takes a package from its cache without a request."""
+    entry.pop("index", None)
+    return entry | {"index": _PYPI} if is_of_pypi(entry) else entry
 
 
 def _file_name(source: Mapping[str, Any]) -> str:

@@ -9,7 +9,6 @@ import copy
 import functools
 import re
 import shutil
-import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -97,7 +96,7 @@ class Resolver:
             "installing %s for the workers; this is done once", _some(_pins(locks.versions_in(lock)) or [*lock])
         )
         file = self._write("pylock.toml", [locks.text_of(lock[name] for name in lock if name not in choice.built)])
-        target = ["--python", sys.executable, *self._target.options(locks.glibc_of(lock, self._target))]
+        target = self._target.options(locks.glibc_of(lock, self._target))
         options: list[str | Path] = ["--requirements", file, *target, "--link-mode=copy", "--target", tree]
         self._uv.run("pip", "install", "--preview-features=pylock", *options, env=self._wanted.index_variables())
         for name in lock.keys() & choice.built.keys():
@@ -160,7 +159,7 @@ class Resolver:
         options: list[str],
     ) -> Choice:
         """Chooses as pip would, and chooses again whenever a release turns out to need a compiler."""
-        builder = Builder(self._wanted, self._uv, self._here, self._draft)
+        builder = Builder(self._wanted, self._uv, self._here, self._target.interpreter, self._draft)
         compiled: dict[str, str] = {}
         first: dict[str, str] = {}
         while True:
@@ -183,7 +182,7 @@ class Resolver:
         exported = copy.deepcopy(self._exported)
         if not self._wanted.lines and not self._wanted.projects:
             return exported
-        of_pypi = {name: it for name, it in exported.items() if it.get("index", "").startswith("https://pypi.org/")}
+        of_pypi = {name: it for name, it in exported.items() if locks.is_of_pypi(it)}
         unsuitable = [f"{name}!={it}" for name, it in self._variants.items() if not self._suits(it)]
         pins = [*pins, *_pins(locks.versions_in(of_pypi)), *([] if self._pinned_variant else unsuitable)]
         never = [f"{name} ; sys_platform == 'never'" for name in sorted(self._never | (exported.keys() - of_pypi))]
@@ -203,7 +202,7 @@ class Resolver:
     def _compile(self, arguments: Sequence[str | Path], preferences: list[Entry]) -> Lock:
         """uv keeps the versions and the commits that its output file has, as far as they fit."""
         output = self._write("pylock.toml", [locks.text_of(preferences)])
-        target = ["--python", sys.executable, *self._target.options(self._glibc)]
+        target = self._target.options(self._glibc)
         self._uv.run("pip", "compile", *arguments, *target, "--output-file", output)
         return locks.parse(output.read_text("utf-8"), self._draft, self._target)
 

@@ -101,7 +101,12 @@ def _file_of_conda(project: Project, workers: Workers) -> conda.File | None:
     paths = (directory / name for directory in declared.directories(root, cwd) for name in conda.NAMES)
     path = None if project.requirements or workers.has_image else next(filter(Path.is_file, paths), None)
     is_active = project.home.is_of_conda() and not project.home.is_conda_itself()
-    return conda.read(path) if path and (is_active or not declared.find_file(root, cwd)) else None
+    if not path:
+        return None
+    other = declared.find_file(root, cwd)
+    # A file that it installs is a part of it.
+    is_part = other and not project.home.is_venv_of(root) and conda.installs(path, other)
+    return conda.read(path) if is_active or not other or is_part else None
 
 
 def _of_conda_file(project: Project, file: conda.File) -> RunPackages:

@@ -76,6 +76,15 @@ def read(path: Path) -> File:
     return file
 
 
+def installs(path: Path, other: Path) -> bool:
+    """Whether the lines for pip in the first file name the second one, or its project."""
+    try:
+        local = _local_paths(read(path).of_pip, path.parent, set())
+    except CiroError:
+        return False
+    return any(it == other.resolve() or it / "pyproject.toml" == other.resolve() for it, _ in local)
+
+
 def as_it_is(file: File, root: Path, sources: Sequence[Path]) -> tuple[Conda, list[Path]]:
     """Also returns the directories of the project that its lines for pip install."""
     local = _local_paths(file.of_pip, file.path.parent, set())

@@ -15,7 +15,10 @@ from ..._functions.packages.indexes import Uv, UvFailed
 from ..uv_run import UvRun
 
 PYTHON = re.compile(r"python[\d.]*(\.exe)?")
-_QUESTION = "import json, sys; print(json.dumps(['%d.%d.%d' % sys.version_info[:3], sys.prefix, sys.path]))"
+_QUESTION = """
+import json, sys
+print(json.dumps(["%d.%d.%d" % sys.version_info[:3], sys.prefix, sys.path, sys.executable]))
+"""
 _ACTIVE = ("VIRTUAL_ENV", "CONDA_PREFIX")
 
 
@@ -25,6 +28,7 @@ class Home(NamedTuple):
     prefix: str
     # Its `sys.path`.
     path: list[str]
+    executable: str
 
     def minor_version(self) -> str:
         return self.version.rpartition(".")[0]
@@ -46,7 +50,7 @@ class Home(NamedTuple):
 
 
 def own() -> Home:
-    return Home(bundle.FULL_VERSION, sys.prefix, sys.path)
+    return Home(bundle.FULL_VERSION, sys.prefix, sys.path, sys.executable)
 
 
 def find(program: str, uv: UvRun | None) -> Home:
@@ -90,7 +94,7 @@ def _in_environment(prefix: Path) -> Home:
         return own()
     directories = os.pathsep.join(str(prefix / name) for name in ("bin", "Scripts", ""))
     python = shutil.which("python", path=directories)
-    return _asked(python) if python else Home(bundle.FULL_VERSION, str(prefix), [""])
+    return _asked(python) if python else own()._replace(prefix=str(prefix), path=[""])
 
 
 def _of_uv(uv: UvRun) -> Home:

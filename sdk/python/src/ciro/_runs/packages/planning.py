@@ -87,7 +87,7 @@ def plan(request: Request, here: Installation) -> Plan:
     known = Plan(*fields) if (fields := remembered.load(name)) else None
     if known and _is_current(known, request.root, here):
         return known
-    target = Target(workers.platform, here.home.version, bool(workers.gpus))
+    target = Target(workers.platform, here.home.version, bool(workers.gpus), here.home.executable)
     try:
         with cache.draft() as draft:
             provided = {*request.own, *request.of_conda}
@@ -212,6 +212,9 @@ def _with_companions(request: Request, here: Installation, has_no_list: bool) ->
     used = request.used
     required = {name_in(line) for name in request.own if name in here.packages for line in here.packages[name].requires}
     more = (here.companions(used.imported) if has_no_list else set()) | (required & here.packages.keys())
+    # Many older packages import this module without requiring it, since every environment had it.
+    if request.workers.install and (request.wanted or used.possible):
+        more.update(here.providers("pkg_resources"))
     return used._replace(possible=used.possible | more - {CLIENT})
 
 

@@ -60,7 +60,7 @@ def torch_in(lock: Lock, platform: str) -> Torch | None:
         return {"version": version, "cuda": ".".join(versions[runtime].split(".")[:2])}
     if variant := re.search(r"\+cu(\d+)(\d)", version):
         return {"version": version, "cuda": f"{variant[1]}.{variant[2]}"}
-    is_of_pypi = any("//files.pythonhosted.org/" in it.get("url", "") for it in locks.sources_of(lock["torch"]))
+    is_of_pypi = locks.is_of_pypi(lock["torch"])
     if is_of_pypi and platform == "x86_64" and _pair(version) < _FIRST_WITH_RUNTIME:
         return {"version": version, "cuda": "10.2"}
     return {"version": version, "cuda": ""} if is_of_pypi or "+cpu" in version else None

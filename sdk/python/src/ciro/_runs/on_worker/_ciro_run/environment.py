@@ -75,7 +75,8 @@ def _with_python(wanted: Python, installed: Installed, scratch: str, project: st
     if packages and has_own_view(scratch):
         interpreter.let_renames_cross_mounts(packages)
     # A hard link would let this run change the cache from which later ones install.
-    return {**variables, "UV_LINK_MODE": "copy", "PATH": f"{base}/bin:{installed.variables['PATH']}"}
+    variables["UV_LINK_MODE"] = "copy"
+    return {**variables, "UV_TLS_CA_STORE": "system", "PATH": f"{base}/bin:{installed.variables['PATH']}"}
 
 
 def _version_of(python: str) -> str:
