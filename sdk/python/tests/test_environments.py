@@ -72,13 +72,24 @@ def entries_on(pc, kind):
 
 
 def test_the_pc_fetches_each_package_once_and_no_run_changes_another_ones(lab, user):
-    tool = {"files": {"tool.py": "import alpha\ndef main(): print(alpha.VERSION)"}}
+    tool = {"files": {"tool.py": "import alpha\ndef main(): print(alpha.VERSION)", "tool-1.data/data/share/a": ""}}
     publish("tool", **tool, needs=["alpha"], entry_points="[console_scripts]\ntool = tool:main")
     publish("alpha")
     without_wheel("plain", is_here=False)
     publish("beta")
-    user.write({"requirements.txt": "tool\nplain", "helper.py": "", "train.py": "import helper, plain, alpha"})
-    first = user.run("sh", "-c", "tool && python train.py && python -m venv --without-pip .venv2")
+    user.write(
+        {
+            "requirements.txt": "tool\nplain",
+            "helper.py": "",
+            "python/.env": "A=1",
+            "train.py": "import helper, plain, alpha",
+        }
+    )
+    first = user.run(
+        "sh",
+        "-c",
+        "tool && python train.py && cd $VIRTUAL_ENV/share && cp a b && cd - >&2 && python -m venv --without-pip .venv2",
+    )
     assert (
         first.stdout == "1\n"
         and "The worker installs 3 packages" in first.stderr
@@ -96,7 +107,7 @@ def test_the_pc_fetches_each_package_once_and_no_run_changes_another_ones(lab, u
     assert lab.proxy.fetched[before:] == ["beta-1-py3-none-any.whl"]
 
     user.write({"requirements.txt": "tool"})
-    after = user.run("tool")
+    after = user.run("python", "-c", "import tool; tool.main()")
     assert after.stdout == "1\n" and "a run has changed installed packages" in after.stderr
 
 
@@ -211,7 +222,11 @@ def test_an_active_conda_environment_is_repeated_and_a_bare_one_gives_its_python
     at_home(user, "uv", "pip", "install", "--quiet", "--python", prefix, "alpha")
     user.write({"train.py": "import alpha, six; print(alpha.VERSION, six.__version__)"})
     done = user.run(
-        "--memory", "2g", "sh", "-c", "python train.py && case $(command -v jq) in $CONDA_PREFIX/*) ;; *) false; esac"
+        "--memory",
+        "2g",
+        "sh",
+        "-c",
+        "python -s train.py && case $(command -v jq) in $CONDA_PREFIX/*) ;; *) false; esac",
     )
     assert done.stdout == "1 1.16.0\n" and "micromamba, and 1 package" in done.stderr
 
@@ -264,4 +279,7 @@ def test_pixi_runs_its_tasks_if_the_project_lists_linux(user):
     for is_first in (True, False):
         done = user.run("--memory", "2g", "pixi", "run", "train")
         assert done.stdout == "3.11\n" and ("installing" in done.stderr) == is_first and user.fetched() == {}
-    assert "/envs/default/bin/jq" in user.run("--memory", "2g", "sh", "-c", "command -v jq").stdout
+    user.write({"go.sh": "command -v jq && pixi run -e py python train.py"})
+    assert "/envs/default/bin/jq\n3.11\n" in user.run("--memory", "2g", "sh", "go.sh").stdout
+    computed = user.run("--memory", "2g", "sh", "-c", "name=py; pixi run -e $name python train.py", code=None)
+    assert computed.returncode and not computed.stdout

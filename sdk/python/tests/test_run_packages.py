@@ -17,7 +17,7 @@ from test_projects import install_here, publish, sent, server, write  # noqa: F4
 from ciro import CiroError
 from ciro._functions.packages import cache, indexes, packed
 from ciro._runs import command_line
-from ciro._runs.packages import Project, for_run, home, reach, torch_builds
+from ciro._runs.packages import Project, builds, for_run, home, reach, torch_builds
 from ciro._runs.packages.planning import Workers
 from ciro._runs.packages.torch_builds import Gpu
 
@@ -437,3 +437,25 @@ def test_an_address_with_a_secret_or_without_a_public_host_is_private_even_if_it
     monkeypatch.setattr(reach, "_is_open_file", lambda _: True)
     assert not reach.is_public({"name": "a", "wheels": [{"url": url}]})
     assert reach.is_public({"name": "a", "wheels": [{"url": "https://203.0.113.9/a/a-1-py3-none-any.whl"}]})
+
+
+@pytest.mark.parametrize(
+    ("edited", "is_made_again"),
+    [("lib/g.h", True), ("ext/build_ffi.py", True), ("ext/fast/layers.py", False), ("train.py", False)],
+)
+def test_a_build_is_repeated_after_a_change_to_anything_that_it_may_read(edited, is_made_again):
+    files = dict.fromkeys(["lib/g.h", "ext/build_ffi.py", "ext/fast/layers.py", "train.py"], "")
+    project({**files, "ext/setup.py": "setup(cffi_modules=['build_ffi.py:ffi'])", "requirements.txt": "-e ./ext"})
+    sources = [it.absolute() for it in Path("project").rglob("*") if it.is_file()]
+    before = builds.stamp_of(Path("project/ext").absolute(), sources, is_editable=True)
+    project({edited: "# edited"})
+    assert (builds.stamp_of(Path("project/ext").absolute(), sources, is_editable=True) != before) == is_made_again
+
+
+def test_a_file_of_conda_changes_with_a_nested_list_for_pip():
+    project({"environment.yml": "dependencies: [{pip: [-r lists/train.txt]}]", "lists/train.txt": "-r base.txt"})
+    recipes = []
+    for pin in ("six==1.16.0", "six==1.17"):
+        project({"lists/base.txt": pin})
+        recipes.append(prepare(install=True).recipe)
+    assert recipes[0] != recipes[1]

@@ -93,7 +93,9 @@ def place(command: Command, root: Path, data: Sequence[Data], lab: Lab) -> Place
     if os.path.dirname(program) and (_is_own_program(program) or PYTHON.fullmatch(os.path.basename(program))):
         program = program if _OF_SYSTEM.fullmatch(program) and not _is_own_program(program) else Path(program).name
     paths = _Paths(root, data, lab)
-    words = [paths.in_word(*pair) for pair in itertools.pairwise(["", program.removesuffix(".exe"), *arguments])]
+    program = program.removesuffix(".exe")
+    words = [paths.in_word("", program) if os.path.dirname(program) else program]
+    words += [paths.in_word(*pair) for pair in itertools.pairwise([program, *arguments])]
     env = {name: paths.relative(value) for name, value in command.env.items()}
     # Such as in the line of `sh -c`, or in a list of paths.
     within = [path for text in [*words, *env.values()] for path in lab.paths_in(text)]

@@ -68,7 +68,8 @@ def find(
 
     namers = {shown(name): it for name, it in readings.paths_in(root, used).items()} if unsent else {}
     namers[_COMMAND] = list(references.paths_in_shell(inline))
-    mentions = {path: file for file, named in namers.items() for path in named}
+    # Many projects have a directory with the name of that program.
+    mentions = {path: file for file, named in namers.items() for path in named if path != "python"}
     paths = dict.fromkeys(unsent.withheld_data(command), "")
     paths.update((name, file) for path, file in mentions.items() for name in unsent.named_by(path))
     paths.update(dict.fromkeys(unsent.among_arguments(command), _COMMAND))

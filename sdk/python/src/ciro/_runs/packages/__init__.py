@@ -60,7 +60,9 @@ class RunPackages(NamedTuple):
 def for_run(project: Project, workers: Workers) -> RunPackages:
     """Blocks."""
     if manifest := _manifest_of_pixi(project, workers):
-        of_pixi = pixi.recipe_of(manifest, project.root, project.command, project.sources, workers.platform)
+        root, command, sources = project.root, project.command, project.sources
+        used = [root / it for it in files_used_by(root, project.cwd, command, [*map(str, sources)])]
+        of_pixi = pixi.recipe_of(manifest, root, command, sources, used, workers.platform)
         return RunPackages([], None, [], project.shown(manifest), recipe=_recipe(pixi=of_pixi))
     file = _file_of_conda(project, workers)
     if file and (project.requirements or not conda.is_followed(file, project.home)):

@@ -1,7 +1,7 @@
 """The project's own packages that have compiled code. A worker builds them, and this machine cannot."""
 
 import re
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from ..._errors import CiroError
@@ -16,6 +16,9 @@ _COMPILES = {
 }
 # An editable package has these from its source, or does not need them.
 _NOT_BUILT = (".py", ".ipynb", ".md", ".rst", ".sh", ".yaml", ".yml", ".json", ".csv")
+_MANIFESTS = ("setup.py", "setup.cfg", "pyproject.toml", "requirements.txt")
+_OF_BUILD_TOOLS = ("CMakeLists.txt", "Makefile", "meson.build", "Cargo.toml", "Cargo.lock")
+_COMPILED = ".c .cc .cpp .cxx .cu .cuh .h .hh .hpp .inc .inl .i .pyx .pxd .pxi .rs .f .f90 .F90 .cmake".split()
 
 
 def is_compiled(directory: Path) -> bool:
@@ -36,15 +39,25 @@ def build_of(directory: Path, root: Path, cwd: Path, sources: Sequence[Path], he
     }
 
 
-def stamp_of(directory: Path, sources: Iterable[Path], is_editable: bool) -> str:
-    """Changes with each file that may go into the installed package."""
+def stamp_of(directory: Path, sources: Sequence[Path], is_editable: bool) -> str:
+    """Changes with each file that may go into the installed package. Compiled code may lie anywhere in the project."""
     files = [path for path in sources if path.is_relative_to(directory)]
     if is_editable and is_compiled(directory):
-        files = [path for path in files if path.name == "setup.py" or path.suffix not in _NOT_BUILT]
+        named = _named_by_build(files)
+        files = [path for path in files if path.suffix not in _NOT_BUILT or named(path)]
     elif is_editable:
-        files = [path for path in files if path.name in ("setup.py", "setup.cfg", "pyproject.toml", "requirements.txt")]
+        files = [path for path in files if path.name in _MANIFESTS]
+    if is_compiled(directory):
+        files += [path for path in sources if path.suffix in _COMPILED or path.name in _OF_BUILD_TOOLS]
     about = {str(path): path.stat() for path in files}
     return cache.key({path: [it.st_size, it.st_mtime_ns] for path, it in about.items()})
+
+
+def _named_by_build(files: Sequence[Path]) -> Callable[[Path], bool]:
+    """A build may run a script, or compile modules that a pattern names."""
+    text = "\n".join(text_of(path) for path in files if path.name in (*_MANIFESTS, *_OF_BUILD_TOOLS))
+    words = {"setup", *re.findall(r"\w+", text)}
+    return lambda path: path.stem in words or f"*{path.suffix}" in text
 
 
 def check_sent(directories: Collection[Path], root: Path, sources: Sequence[Path]) -> None:

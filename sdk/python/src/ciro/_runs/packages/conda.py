@@ -79,7 +79,7 @@ def read(path: Path) -> File:
 def installs(path: Path, other: Path) -> bool:
     """Whether the lines for pip in the first file name the second one, or its project."""
     try:
-        local = _local_paths(read(path).of_pip, path.parent, set())
+        local = _local_paths(read(path).of_pip, path.parent, path.parent, set())
     except CiroError:
         return False
     return any(it == other.resolve() or it / "pyproject.toml" == other.resolve() for it, _ in local)
@@ -87,7 +87,7 @@ def installs(path: Path, other: Path) -> bool:
 
 def as_it_is(file: File, root: Path, sources: Sequence[Path]) -> tuple[Conda, list[Path]]:
     """Also returns the directories of the project that its lines for pip install."""
-    local = _local_paths(file.of_pip, file.path.parent, set())
+    local = _local_paths(file.of_pip, file.path.parent, file.path.parent, set())
     stamps = [builds.stamp_of(path, sources, is_editable) for path, is_editable in local]
     dependencies = [*file.specs.values(), *([{"pip": file.of_pip}] if file.of_pip else [])]
     directory = file.path.parent if file.path.is_relative_to(root) else root
@@ -153,15 +153,21 @@ def _is_open(spec: str) -> bool:
     return "::" not in spec and _limit_in(spec)[:1] in ("", ">", "<")
 
 
-def _local_paths(lines: list[str], base: Path, seen: set[Path]) -> list[tuple[Path, bool]]:
-    """The files and directories that lines for pip name, each with whether it is editable."""
+def _local_paths(lines: list[str], base: Path, directory: Path, seen: set[Path]) -> list[tuple[Path, bool]]:
+    """The files and directories that lines for pip name, each with whether it is editable.
+
+    A package's path begins at `base`, and that of a further file in the `directory` of the one that names it.
+    """
     found = []
     for option, text in (it.groups() for it in map(_LOCAL.fullmatch, lines) if it):
-        path = (base / text.strip()).resolve()
+        is_editable = option in ("-e", "--editable")
+        is_list = bool(option) and not is_editable
+        path = ((directory if is_list else base) / text.strip()).resolve()
         if (option or re.search("[./]", text)) and path.exists() and path not in seen:
             seen.add(path)
-            found.append((path, option in ("-e", "--editable")))
-            found += _local_paths(text_of(path).splitlines(), base, seen) if option and path.is_file() else []
+            found.append((path, is_editable))
+            if is_list and path.is_file():
+                found += _local_paths([it.strip() for it in text_of(path).splitlines()], base, path.parent, seen)
     return found
 
 

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -10,10 +10,12 @@ from ..._errors import CiroError
 from ..._functions.packages import cache
 from ..._functions.packages.requirements import has_table, text_of
 from .. import own_settings
-from ..on_worker._ciro_run.plan import Pixi
+from ..on_worker._ciro_run.plan import SHELL_SUFFIXES, Pixi
 from . import builds
 
 _PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
+_RUN = re.compile(r"pixi +r(?:un)? [^\n;&|]*")
+_ACTIVE = "PIXI_ENVIRONMENT_NAME"
 
 
 def find_manifest(directories: Sequence[Path]) -> Path | None:
@@ -25,16 +27,27 @@ def find_manifest(directories: Sequence[Path]) -> Path | None:
     return None
 
 
-def recipe_of(manifest: Path, root: Path, command: Sequence[str], sources: Sequence[Path], platform: str) -> Pixi:
+def recipe_of(
+    manifest: Path, root: Path, command: Sequence[str], sources: Sequence[Path], used: Iterable[Path], platform: str
+) -> Pixi:
+    """It has each environment that the command, the `used` files or a task starts."""
     document = own_settings.parse(text_of(manifest), manifest)
     tables = document if manifest.name == "pixi.toml" else document["tool"]["pixi"]
     _check_platform(manifest, tables, _PLATFORMS.get(platform, f"linux-{platform}"))
     files = [text_of(path) for path in (manifest, manifest.with_name("pixi.lock")) if path in sources]
     local = [((manifest.parent / it["path"]).resolve(), bool(it.get("editable"))) for it in _from_paths(tables)]
     stamps = [builds.stamp_of(path, sources, is_editable) for path, is_editable in local]
+    first = _environment_of(" ".join(command) if command[0] == "pixi" else "", tables, os.environ.get(_ACTIVE))
+    scripts = [text_of(path) for path in used if path.name.endswith(SHELL_SUFFIXES)]
+    lines = _RUN.findall("\n".join([" ".join(command), text_of(manifest), *scripts]))
+    in_scripts = [_environment_of(line, tables, None) for line in lines]
+    of_tasks = re.findall(r"""environment\s*=\s*["']([\w-]+)""", text_of(manifest))
     return {
         "manifest": manifest.relative_to(root).as_posix(),
-        "environment": _environment_of(command, tables),
+        "environments": [
+            first,
+            *sorted({*in_scripts, *of_tasks} & {"default", *tables.get("environments", {})} - {first}),
+        ],
         "stamp": cache.key(files, stamps),
     }
 
@@ -56,12 +69,12 @@ def _from_paths(table: dict[str, Any]) -> Iterator[dict[str, Any]]:
             yield from _from_paths(value)
 
 
-def _environment_of(command: Sequence[str], tables: dict[str, Any]) -> str:
-    """That of `pixi run -e`, else the active one, else the only one with the task."""
-    typed = re.match(r"pixi r(?:un)?(?: -\S+)*? (?:-e|--environment)[ =](\S+)", " ".join(command))
-    if named := typed[1] if typed else os.environ.get("PIXI_ENVIRONMENT_NAME"):
+def _environment_of(line: str, tables: dict[str, Any], active: str | None) -> str:
+    """That of `pixi run -e` in this line, else the active one, else the only one with the task."""
+    typed = re.match(r"""pixi +r(?:un)?(?: +-\S+)*? +(?:-e|--environment)[ =]+["']?([\w-]+)""", line)
+    if named := typed[1] if typed else active:
         return named
-    task = next((word for word in command[2:] if not word.startswith("-")), "") if command[0] == "pixi" else ""
+    task = next((word for word in line.split()[2:] if not word.startswith("-")), "")
     features = {name for name, it in tables.get("feature", {}).items() if task in it.get("tasks", {})}
     with_task = []
     for name, environment in tables.get("environments", {}).items():

@@ -68,10 +68,18 @@ def _link_packages(base: str, packages: str, path: list[str], sites: list[str], 
     lines += [f"import site; site.addsitedir({it!a})\n" for it in [*sites, *of_image]]
     _write(os.path.join(packages, "ciro.pth"), "".join(lines))
     for site in sites:
-        for source in [f"{site}/share", f"{site}/etc", *glob.glob(f"{glob.escape(site)}/bin/*")]:
+        for top in ("bin", "share", "etc"):
+            _link_files(os.path.join(site, top), os.path.join(base, top))
+
+
+def _link_files(source: str, to: str) -> None:
+    """The directories are the run's own, so that pip can add to them."""
+    for directory, _, names in os.walk(source):
+        place = to + directory[len(source) :]
+        os.makedirs(place, exist_ok=True)
+        for name in names:
             with contextlib.suppress(FileExistsError):
-                if os.path.exists(source):
-                    os.symlink(source, base + source[len(site) :])
+                os.symlink(os.path.join(directory, name), os.path.join(place, name))
 
 
 def _add_pip(venv: str, packages: str, python: str, version: str) -> None:

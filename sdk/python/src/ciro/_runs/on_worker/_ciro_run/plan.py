@@ -80,7 +80,8 @@ class Conda(TypedDict):
 class Pixi(TypedDict):
     # Below the project.
     manifest: str
-    environment: str
+    # The first one is activated.
+    environments: list[str]
     # Changes with the manifest, its lock, and the project's files that it installs.
     stamp: str
 

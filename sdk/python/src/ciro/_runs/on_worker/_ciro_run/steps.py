@@ -114,6 +114,7 @@ class Installer:
                 )
             finally:
                 os.unlink(file)
+            _keep_user_site(f"{glob.escape(entry)}/{_PREFIX}")
 
         # The solver chooses builds for CUDA only where it finds a GPU.
         identity = [conda["file"], conda["stamp"], _has_gpu(), _for_builds(of_user)]
@@ -124,18 +125,22 @@ class Installer:
 
     def _with_pixi(self, pixi: Pixi) -> dict[str, str]:
         manifest = os.path.join(self._project, pixi["manifest"])
-        options = ["--manifest-path", manifest, "--environment", pixi["environment"]]
+        chosen = [f"--environment={name}" for name in pixi["environments"]]
 
         def fill(entry: str) -> None:
             _write(os.path.join(entry, "config.toml"), f"detached-environments = {json.dumps(f'{entry}/{_PREFIX}')}")
-            self._tools.run("pixi", ["install", *options], self._project, {"PIXI_HOME": entry})
+            self._tools.run(
+                "pixi", ["install", "--manifest-path", manifest, *chosen], self._project, {"PIXI_HOME": entry}
+            )
+            _keep_user_site(f"{glob.escape(entry)}/{_PREFIX}/*/envs/*")
 
         entry = self._provide_with_project("pixi", pixi, "the environment with pixi", fill)
         program = self._tools.path_of("pixi")
-        # With these, `pixi run` in the command takes the environment as it is.
-        as_it_is = {"PIXI_HOME": entry, "PIXI_FROZEN": "true", "PIXI_NO_INSTALL": "true"}
+        # With these, `pixi run` in the command finds the environments, and fails for one that the entry lacks.
+        as_it_is = {"PIXI_HOME": entry, "PIXI_FROZEN": "true"}
         path = {"PATH": f"{self._variables['PATH']}:{os.path.dirname(program)}"}
-        return _activated([program, "shell-hook", "--shell=bash", *options], {**self._variables, **as_it_is, **path})
+        hook = [program, "shell-hook", "--as-is", "--shell=bash", "--manifest-path", manifest, chosen[0]]
+        return _activated(hook, {**self._variables, **as_it_is, **path})
 
     def _of_locks(self, recipe: Recipe, builder: _Builder, sent: str) -> list[str]:
         """A build may import the packages that have wheels."""
@@ -190,6 +195,13 @@ class _Builder:
         command = ["pip", "install", *options, "--target", site, *arguments]
         self._tools.run("uv", command, temporary, {**self._variables, **of_builds, **variables})
         _free_scripts(site)
+
+
+def _keep_user_site(prefixes: str) -> None:
+    """The run's further packages are there, and stay so with PYTHONNOUSERSITE or `python -s`. Takes a pattern."""
+    for packages in glob.glob(f"{prefixes}/lib/python3*/site-packages"):
+        line = "import site; site.ENABLE_USER_SITE or site.addsitedir(site.getusersitepackages())\n"
+        _write(os.path.join(packages, "ciro.pth"), line)
 
 
 def _for_builds(of_user: dict[str, str]) -> dict[str, str]:
