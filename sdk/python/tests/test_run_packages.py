@@ -351,7 +351,7 @@ def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_memb
         [project]
         name = "member"
         version = "1"
-        dependencies = ["alpha", "sibling"]
+        dependencies = ["alpha>=1", "sibling"]
         optional-dependencies = { viz = ["beta"] }
         [dependency-groups]
         dev = ["gamma"]
@@ -369,6 +369,9 @@ def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_memb
     assert releases(chosen) == "alpha-1 beta-1 delta-1 member-1 sibling-1"
     project({"a/alone.py": '# /// script\n# dependencies = ["delta"]\n# ///\n'})
     assert "delta-1" in releases(prepare("uv run alone.py", cwd="a"))
+    project({"a/pyproject.toml": member.replace("alpha>=1", "alpha>=2")})
+    with pytest.raises(CiroError, match="Run `uv lock`"):
+        prepare("uv run --frozen --no-dev train.py", cwd="a")
     with pytest.raises(CiroError, match="--env-file"):
         prepare("uv run --env-file .env train.py")
 
@@ -459,3 +462,25 @@ def test_a_file_of_conda_changes_with_a_nested_list_for_pip():
         project({"lists/base.txt": pin})
         recipes.append(prepare(install=True).recipe)
     assert recipes[0] != recipes[1]
+
+
+@pytest.mark.parametrize(
+    ("text", "refusal"),
+    [
+        ("dependencies: [{pip: ['--extra-index-url https://bob:Zq8fakePass77xK2@lab.test/simple']}]", "password"),
+        ("{channels: ['https://conda.anaconda.org/t/xy-123/lab'], dependencies: [jq]}", "password"),
+        ("dependencies: [{pip: [-e ../site]}]", "outside the project"),
+        ("dependencies: jq", "no list"),
+        ("- jq", "no file of conda"),
+    ],
+)
+def test_a_file_of_conda_that_would_leak_or_fail_on_the_worker_is_refused(text, refusal):
+    project({"environment.yml": text})
+    with pytest.raises(CiroError, match=refusal):
+        prepare(install=True)
+
+
+@pytest.mark.parametrize(("directory", "is_built"), [("lib", True), ("foo", False), ("src/foo", False)])
+def test_the_worker_installs_a_package_whose_directory_has_another_name(directory, is_built):
+    project({"setup.py": f"setup(package_dir={{'foo': '{directory}'}})", "requirements.txt": "-e .", "train.py": ""})
+    assert bool(prepare(install=True).recipe) == is_built and not prepare().recipe

@@ -134,6 +134,7 @@ def _of_lock(project: Project, workers: Workers, file: conda.File | None) -> Run
     shown = project.shown(file.path) if file else ", ".join(map(project.shown, named))
     has_options = bool(project.uv and (project.uv.choices or project.uv.added))
     may_replace = not project.requirements and not used.missing and not has_options
+    may_replace = may_replace and not (project.uv and found and found.name != "requirements.txt")
     why_installed = "" if shown or has_options else declared.why_no_file(root, cwd)
     wanted = FileRequirements(file.path.parent if file else found.parent if found else cwd, root, here, project.uv)
     try:

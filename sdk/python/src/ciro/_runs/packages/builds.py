@@ -14,6 +14,7 @@ _COMPILES = {
     "setup.py": re.compile(r"ext_modules|cythonize|rust_extensions|cffi_modules|skbuild"),
     "pyproject.toml": re.compile(r"ext-modules|build-backend\s*=\s*.(maturin|scikit_build_core|mesonpy)"),
 }
+_RENAMES = re.compile(r"""package[-_]dir\W*\{\s*["']?([\w.]+)["']?\s*[:=]\s*["'](?!(src/|\./)?\1/?["'])""")
 # An editable package has these from its source, or does not need them.
 _NOT_BUILT = (".py", ".ipynb", ".md", ".rst", ".sh", ".yaml", ".yml", ".json", ".csv")
 _MANIFESTS = ("setup.py", "setup.cfg", "pyproject.toml", "requirements.txt")
@@ -25,6 +26,13 @@ def is_compiled(directory: Path) -> bool:
     return any(
         (directory / name).is_file() and sign.search(text_of(directory / name)) for name, sign in _COMPILES.items()
     )
+
+
+def is_needed(directory: Path, workers_build: bool) -> bool:
+    """Only an installation gives a package another name than its directory has."""
+    manifests = (directory / name for name in ("setup.py", "pyproject.toml"))
+    is_renamed = workers_build and any(_RENAMES.search(text_of(path)) for path in manifests if path.is_file())
+    return is_renamed or is_compiled(directory)
 
 
 def build_of(directory: Path, root: Path, cwd: Path, sources: Sequence[Path], here: Installation) -> Build:

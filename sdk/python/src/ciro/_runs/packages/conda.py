@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import yaml
 
+from ... import _credentials
 from ..._errors import CiroError
 from ..._functions.packages import cache, installed
 from ..._functions.packages.requirements import text_of
@@ -88,6 +89,9 @@ def installs(path: Path, other: Path) -> bool:
 def as_it_is(file: File, root: Path, sources: Sequence[Path]) -> tuple[Conda, list[Path]]:
     """Also returns the directories of the project that its lines for pip install."""
     local = _local_paths(file.of_pip, file.path.parent, file.path.parent, set())
+    if outside := [path for path, _ in local if not path.is_relative_to(root.resolve())]:
+        hint = "Activate the environment and leave out -r, so that this package goes from here."
+        raise CiroError("packages", f"{file.path.name} installs {outside[0]}, which is outside the project", hint)
     stamps = [builds.stamp_of(path, sources, is_editable) for path, is_editable in local]
     dependencies = [*file.specs.values(), *([{"pip": file.of_pip}] if file.of_pip else [])]
     directory = file.path.parent if file.path.is_relative_to(root) else root
@@ -137,6 +141,10 @@ def of_active(home: Home, file: File | None, here: Installation, used: set[str])
 
 def _recipe(channels: list[str], dependencies: list[Any], variables: dict[str, str]) -> Conda:
     text = yaml.safe_dump({"channels": channels or ["conda-forge"], "dependencies": dependencies})
+    if _credentials.are_in(f"{text}{json.dumps(variables)}".encode()) or any("/t/" in it for it in channels):
+        detail = "the worker would get a key, a token or a password with the file of conda"
+        hint = "Activate the environment, so that pip's private packages go from here. Pass a variable with --secret."
+        raise CiroError("credentials", detail, hint)
     return {"file": text, "directory": ".", "variables": variables, "stamp": ""}
 
 

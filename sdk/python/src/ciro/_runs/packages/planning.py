@@ -85,7 +85,7 @@ def plan(request: Request, here: Installation) -> Plan:
     of_home = [request.own, sorted(request.of_conda), here.stamp, here.home.version, str(request.root)]
     name = cache.key(_FORMAT, uv.stamp, workers, of_files, of_code, of_home)
     known = Plan(*fields) if (fields := remembered.load(name)) else None
-    if known and _is_current(known, request.root, here):
+    if known and _is_current(known, request, here):
         return known
     target = Target(workers.platform, here.home.version, bool(workers.gpus), here.home.executable)
     try:
@@ -100,9 +100,10 @@ def plan(request: Request, here: Installation) -> Plan:
     return made
 
 
-def _is_current(plan: Plan, root: Path, here: Installation) -> bool:
+def _is_current(plan: Plan, request: Request, here: Installation) -> bool:
+    root = request.root
     has_parts = all(map(cache.has, plan.parts))
-    compiled = {it for it in [*plan.paths, *plan.compiled] if builds.is_compiled(root / it)}
+    compiled = {it for it in [*plan.paths, *plan.compiled] if builds.is_needed(root / it, request.workers.install)}
     is_unchanged = all(site_packages.stamp_of(here.files_of(name)) == it for name, it in plan.editable.items())
     return has_parts and is_unchanged and compiled == set(plan.compiled)
 
@@ -119,7 +120,7 @@ def _make_plan(request: Request, here: Installation, selector: Selector, target:
     notes += _check_torch(torch, selection, workers)
 
     directories = declared.installed_directories(root, request.wanted, selection.directories, here)
-    compiled = [it for it in directories if builds.is_compiled(it)]
+    compiled = [it for it in directories if builds.is_needed(it, workers.install)]
     own = declared.with_packages_in(directories, request.own, here, compiled if workers.install else [])
     fetched = reach.public_among(lock) - selection.choice.built.keys() if workers.install else set()
     sent = lock.keys() - fetched

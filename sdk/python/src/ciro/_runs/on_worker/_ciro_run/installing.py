@@ -29,6 +29,8 @@ def install(recipe: Recipe, sent: Installed, outputs: str, project: str, of_user
         say(f"the installation has failed on the worker:\n{error}")
         if "No space left on device" in str(error):
             say("The worker's disk is full. --fresh-cache removes what your earlier runs have left there.")
+        elif recipe["conda"] and "Could not solve" in str(error):
+            say("A file from another system may name its builds. `conda env export --from-history` leaves those out.")
         elif not recipe["pixi"] and not recipe["builds"]:
             say(_ADVICE)
         return FAILED
