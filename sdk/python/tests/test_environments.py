@@ -275,6 +275,9 @@ def test_pixi_runs_its_tasks_if_the_project_lists_linux(user):
     )
     assert "pixi workspace platform add linux-64" in user.run("pixi", "run", "train", code=125).stderr
     user.write({"pixi.toml": manifest.replace("PLATFORM", "linux-64")})
+    user.write({"pixi.lock": ""})
+    assert "--include pixi.lock" in user.run("--exclude", "pixi.lock", "jq", code=125).stderr
+    (user.project / "pixi.lock").unlink()
     assert "is for pixi" in user.run("--send-packages", "jq", code=125).stderr
     for is_first in (True, False):
         done = user.run("--memory", "2g", "pixi", "run", "train")

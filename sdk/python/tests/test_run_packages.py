@@ -367,6 +367,7 @@ def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_memb
     assert releases(usual) == "alpha-1 gamma-1 member-1 sibling-1" and "b" in usual.paths
     chosen = prepare("uv run --frozen --extra viz --no-dev --with delta train.py", cwd="a")
     assert releases(chosen) == "alpha-1 beta-1 delta-1 member-1 sibling-1"
+    assert "alpha-2" in releases(prepare("uv run --with alpha==2 train.py", cwd="a"))
     project({"a/alone.py": '# /// script\n# dependencies = ["delta"]\n# ///\n'})
     assert "delta-1" in releases(prepare("uv run alone.py", cwd="a"))
     project({"a/pyproject.toml": member.replace("alpha>=1", "alpha>=2")})

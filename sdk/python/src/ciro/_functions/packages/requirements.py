@@ -53,6 +53,8 @@ class Requirements:
         # The files pyproject.toml that no lock covers.
         self.projects: list[Path] = []
         self.locked: list[Locked] = []
+        # The packages whose lines win over a lock.
+        self.unlocked: set[str] = set()
         # Bare names that the client lacks.
         self.unknown: list[str] = []
         # For each line that came from a file: that file and the line's number.

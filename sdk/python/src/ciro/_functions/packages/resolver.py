@@ -149,7 +149,7 @@ class Resolver:
         for entry in lock.values():
             if not locks.sources_of(entry):
                 raise UvFailed(f"uv.lock has no wheel of {entry['name']} for these workers, and no source")
-        return {name: entry for name, entry in lock.items() if name not in self._never}
+        return {name: entry for name, entry in lock.items() if name not in self._never | self._wanted.unlocked}
 
     def _choose(
         self,

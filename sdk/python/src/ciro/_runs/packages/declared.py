@@ -38,6 +38,7 @@ class FileRequirements(Requirements):
         self._names_by_source = {Path(it.source): name for name, it in here.packages.items() if it.source}
         self._uv = uv or UvRun([], [], "")
         self._is_for_uv = uv is not None
+        self.unlocked = {name_in(line) for line in self._uv.added if re.search("[=<>@]", line)}
         # The packages in the project that the files install.
         self.directories: list[Path] = []
 

@@ -15,6 +15,7 @@ from . import builds
 
 _PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 _RUN = re.compile(r"pixi +r(?:un)? [^\n;&|]*")
+_CHOICE = re.compile(r"""pixi +r(?:un)?(?: +(?:-m|--manifest-path) +\S+| +-\S+)*? +(?:-e|--environment)[ =]+["']?([\w-]+)""")
 _ACTIVE = "PIXI_ENVIRONMENT_NAME"
 
 
@@ -34,7 +35,11 @@ def recipe_of(
     document = own_settings.parse(text_of(manifest), manifest)
     tables = document if manifest.name == "pixi.toml" else document["tool"]["pixi"]
     _check_platform(manifest, tables, _PLATFORMS.get(platform, f"linux-{platform}"))
-    files = [text_of(path) for path in (manifest, manifest.with_name("pixi.lock")) if path in sources]
+    present = [path for path in (manifest, manifest.with_name("pixi.lock")) if path.is_file()]
+    if unsent := [os.path.relpath(path) for path in present if path not in sources]:
+        detail = f"{unsent[0]} is not sent, so the run would not get the versions that you have"
+        raise CiroError("packages", detail, f"Add: --include {unsent[0]}")
+    files = [text_of(path) for path in present]
     local = [((manifest.parent / it["path"]).resolve(), bool(it.get("editable"))) for it in _from_paths(tables)]
     stamps = [builds.stamp_of(path, sources, is_editable) for path, is_editable in local]
     first = _environment_of(" ".join(command) if command[0] == "pixi" else "", tables, os.environ.get(_ACTIVE))
@@ -71,7 +76,7 @@ def _from_paths(table: dict[str, Any]) -> Iterator[dict[str, Any]]:
 
 def _environment_of(line: str, tables: dict[str, Any], active: str | None) -> str:
     """That of `pixi run -e` in this line, else the active one, else the only one with the task."""
-    typed = re.match(r"""pixi +r(?:un)?(?: +-\S+)*? +(?:-e|--environment)[ =]+["']?([\w-]+)""", line)
+    typed = _CHOICE.match(line)
     if named := typed[1] if typed else active:
         return named
     task = next((word for word in line.split()[2:] if not word.startswith("-")), "")

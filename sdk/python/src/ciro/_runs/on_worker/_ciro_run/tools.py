@@ -48,7 +48,7 @@ _AUTHORITIES = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bun
 _TIMEOUT_SECS = 180
 _LAST_LINES = 30
 # The lines of uv, and of pip, that tell what takes long.
-_PROGRESS = re.compile(r"\s*(Downloading \S+ \([\d.]+ ?[MG]i?B\)|Building (wheel for )?\S+)")
+_PROGRESS = re.compile(r"\s*(Downloading \S+ \([\d.]+ ?[MG]i?B\)|Building (wheel for \S+|\S+==\S+|\S+(?= @ )))")
 
 
 class Failed(Exception):
