@@ -266,7 +266,7 @@ def test_pixi_runs_its_tasks_if_the_project_lists_linux(user):
         [feature.py.dependencies]
         python = "3.11.*"
         [feature.py.tasks]
-        train = "python train.py"
+        train = { cmd = "python train.py", inputs = ["train.py"] }
         [environments]
         py = ["py"]
         """

@@ -260,6 +260,7 @@ def test_what_is_installed_from_elsewhere_is_copied_and_no_index_is_asked(server
     release("forked", needs=["alpha"], is_listed=False, origin='{"url": "https://example.com/f", "vcs_info": {}}')
     origin = json.dumps({"url": (tmp_path / "tools").as_uri(), "dir_info": {"editable": True}})
     write({"tools/src/tools/__init__.py": "VERSION = 'old'", "tools/src/tools/.env": "KEY=hunter2"})
+    write({"tools/src/tools/index.txt": "https://me:hunter2Zq8fakePass@lab.test/simple"})
     release("tools", files={"tools.pth": f"{tmp_path}/tools/src"}, is_listed=False, origin=origin)
     train = "import plain, private, forked, tools; print(forked.VERSION, tools.VERSION)"
     project({"train.py": train, "requirements.txt": "forked"})
@@ -344,7 +345,7 @@ def test_a_branch_that_has_moved_stays_at_the_installed_commit(tmp_path):
     assert releases(prepare()) == "metric-1"
 
 
-def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_member(server):  # noqa: F811
+def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_member(server, monkeypatch):  # noqa: F811
     for name in ["alpha", "beta", "gamma", "delta"]:
         release(name, is_here=False)
     member = """
@@ -360,7 +361,8 @@ def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_memb
         """
     project({"pyproject.toml": '[tool.uv.workspace]\nmembers = ["a", "b"]', "a/pyproject.toml": member})
     project({"b/pyproject.toml": '[project]\nname = "sibling"\nversion = "1"', "b/sibling.py": "", "a/train.py": ""})
-    lock = [sys.executable, "-m", "uv", "lock", "--quiet", "--default-index", f"{server.url}/public"]
+    lock = [sys.executable, "-m", "uv", "lock", "--quiet"]
+    monkeypatch.setenv("UV_DEFAULT_INDEX", f"{server.url}/public")
     subprocess.run(lock, cwd="project", check=True)
     release("alpha", "2", is_here=False)
     usual = prepare(cwd="a")
@@ -372,7 +374,7 @@ def test_a_lock_gives_its_default_groups_and_the_extras_of_uv_run_also_to_a_memb
     assert "delta-1" in releases(prepare("uv run alone.py", cwd="a"))
     project({"a/pyproject.toml": member.replace("alpha>=1", "alpha>=2")})
     with pytest.raises(CiroError, match="Run `uv lock`"):
-        prepare("uv run --frozen --no-dev train.py", cwd="a")
+        prepare("uv run --no-dev train.py", cwd="a")
     with pytest.raises(CiroError, match="--env-file"):
         prepare("uv run --env-file .env train.py")
 

@@ -175,12 +175,16 @@ def test_the_python_of_a_run_is_the_named_or_the_active_one_and_no_other(tmp_pat
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", other], check=True)
     monkeypatch.delenv("VIRTUAL_ENV", raising=False)
     monkeypatch.delenv("CONDA_PREFIX", raising=False)
-    assert home.find(str(other / "bin/pytest"), None).is_at(other) and home.find("python", None).is_at(sys.prefix)
+    assert home.find(str(other / "bin/pytest"), None, tmp_path).is_at(other) and home.find(
+        "python", None, tmp_path
+    ).is_at(sys.prefix)
+    Path(".venv").symlink_to(other)
+    assert home.find("make", None, tmp_path).is_at(other)
     monkeypatch.setenv("PATH", f"{other}/bin")
     with pytest.raises(CiroError, match="Activate the project's environment"):
-        home.check_program("python", home.find("python", None))
+        home.check_program("python", home.find("python", None, tmp_path))
     monkeypatch.setenv("VIRTUAL_ENV", str(other))
-    home.check_program("python", found := home.find("python", None))
+    home.check_program("python", found := home.find("python", None, tmp_path))
     assert found.is_at(other)
 
 

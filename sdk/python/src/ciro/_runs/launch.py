@@ -100,7 +100,7 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         await _check_unfetched(transport)
     start = await _start_of(transport, options, cluster["closed"])
     limit = {} if options.is_preemptible else await shares.own_limit(transport)
-    at_home = home.find(typed.words[0], typed.uv) if options.has_packages else home.own()
+    at_home = home.find(typed.words[0], typed.uv, root) if options.has_packages else home.own()
     wishes = options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs, python=at_home.minor_version())
     wishes = wishes._replace(may_install=wishes.may_install and lab.has_own_views)
     place = placement.place(cluster["job_types"], wishes)

@@ -10,17 +10,7 @@ from .._errors import CiroError
 _SWITCHES = ("--all-extras", "--all-groups", "--no-dev", "--only-dev", "--no-default-groups", "--all-packages")
 _WITH_VALUES = ("--extra", "--no-extra", "--group", "--no-group", "--only-group", "--package")
 # They say how uv treats the environment here, and a run has its own.
-_WITHOUT_EFFECT = (
-    "--frozen",
-    "--locked",
-    "--no-sync",
-    "--active",
-    "--exact",
-    "--isolated",
-    "--offline",
-    "--quiet",
-    "-q",
-)
+_WITHOUT_EFFECT = ("--locked", "--active", "--exact", "--isolated", "--offline", "--quiet", "-q")
 
 
 class UvRun(NamedTuple):
@@ -30,6 +20,8 @@ class UvRun(NamedTuple):
     added: list[str]
     # The value of --python, or empty.
     python: str
+    # Whether it takes the lock as it is.
+    is_frozen: bool
 
 
 class _Parser(argparse.ArgumentParser):
@@ -45,6 +37,7 @@ def parse(words: Sequence[str]) -> tuple[UvRun, list[str]]:
         parser.add_argument(switch, dest="choices", action="append_const", const=switch, default=[])
     for option in _WITH_VALUES:
         parser.add_argument(option, dest="choices", action="append", type=f"{option}={{}}".format)
+    parser.add_argument("--frozen", "--no-sync", action="store_true")
     parser.add_argument(*_WITHOUT_EFFECT, action="store_true")
     parser.add_argument("--with", "-w", dest="added", action="append", default=[])
     parser.add_argument("--with-requirements", dest="added", action="append", type="-r {}".format)
@@ -58,4 +51,4 @@ def parse(words: Sequence[str]) -> tuple[UvRun, list[str]]:
         command = ["python", "-m", *command]
     elif command and (given.script or command[0].endswith(".py")):
         command = ["python", *command]
-    return UvRun(given.choices, given.added, given.python), command
+    return UvRun(given.choices, given.added, given.python, given.frozen), command

@@ -99,6 +99,12 @@ class Uv:
             return output.read()
 
 
+def complaint_about_lock(directory: Path) -> str:
+    """Empty if the project's uv.lock is up to date. uv gets only the user's settings, as in the user's shell."""
+    asked = subprocess.run([find_uv_bin(), "lock", "--check"], cwd=directory, capture_output=True, encoding="utf-8")
+    return without_credentials(asked.stderr.strip()) if asked.returncode else ""
+
+
 def without_credentials(text: str) -> str:
     return re.sub(r"(?<=://)[^/\s]*@", "", text)
 

@@ -74,7 +74,7 @@ def for_run(project: Project, workers: Workers) -> RunPackages:
 
 def files_used_by(root: Path, cwd: Path, command: Sequence[str], sources: Sequence[str]) -> set[str]:
     """Those of `sources` that the command may run or load, relative to the root. Blocks."""
-    here, files = Installation(home.find(command[0], None)), _relative(sources, root)
+    here, files = Installation(home.find(command[0], None, root)), _relative(sources, root)
     _, paths = declared.own_packages(root, cwd, files, here)
     return imports.files_used_by(command, root, cwd.relative_to(root).as_posix(), files, paths, here)
 

@@ -15,6 +15,7 @@ _COMPILES = {
     "pyproject.toml": re.compile(r"ext-modules|build-backend\s*=\s*.(maturin|scikit_build_core|mesonpy)"),
 }
 _RENAMES = re.compile(r"""package[-_]dir\W*\{\s*["']?([\w.]+)["']?\s*[:=]\s*["'](?!(src/|\./)?\1/?["'])""")
+_HAS_SCRIPTS = re.compile(r"\bscripts\s*=\s*\[")
 # An editable package has these from its source, or does not need them.
 _NOT_BUILT = (".py", ".ipynb", ".md", ".rst", ".sh", ".yaml", ".yml", ".json", ".csv")
 _MANIFESTS = ("setup.py", "setup.cfg", "pyproject.toml", "requirements.txt")
@@ -29,10 +30,10 @@ def is_compiled(directory: Path) -> bool:
 
 
 def is_needed(directory: Path, workers_build: bool) -> bool:
-    """Only an installation gives a package another name than its directory has."""
+    """Only an installation gives a package its scripts, or another name than its directory has."""
     manifests = (directory / name for name in ("setup.py", "pyproject.toml"))
-    is_renamed = workers_build and any(_RENAMES.search(text_of(path)) for path in manifests if path.is_file())
-    return is_renamed or is_compiled(directory)
+    text = "\n".join(text_of(path) for path in manifests if workers_build and path.is_file())
+    return bool(_RENAMES.search(text) or _HAS_SCRIPTS.search(text)) or is_compiled(directory)
 
 
 def build_of(directory: Path, root: Path, cwd: Path, sources: Sequence[Path], here: Installation) -> Build:
@@ -54,7 +55,8 @@ def stamp_of(directory: Path, sources: Sequence[Path], is_editable: bool) -> str
         named = _named_by_build(files)
         files = [path for path in files if path.suffix not in _NOT_BUILT or named(path)]
     elif is_editable:
-        files = [path for path in files if path.name in _MANIFESTS]
+        listed = "\n".join(text_of(path) for path in files if path.name in _MANIFESTS)
+        files = [path for path in files if path.name in _MANIFESTS or path.name in listed]
     if is_compiled(directory):
         files += [path for path in sources if path.suffix in _COMPILED or path.name in _OF_BUILD_TOOLS]
     about = {str(path): path.stat() for path in files}

@@ -1,14 +1,10 @@
 """What a project declares: its file of requirements, and its own package. No code of the project runs."""
 
-import contextlib
 import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
-
-from packaging.requirements import Requirement
-from packaging.specifiers import SpecifierSet
 
 from ..._errors import CiroError
 from ..._functions.packages import cache, installed
@@ -36,8 +32,9 @@ class FileRequirements(Requirements):
         self._base = base
         self._root = root
         self._names_by_source = {Path(it.source): name for name, it in here.packages.items() if it.source}
-        self._uv = uv or UvRun([], [], "")
-        self._is_for_uv = uv is not None
+        self._uv = uv or UvRun([], [], "", False)
+        # At home, `uv run` would first bring the lock up to date.
+        self.needs_current_lock = uv is not None and not uv.is_frozen
         self.unlocked = {name_in(line) for line in self._uv.added if re.search("[=<>@]", line)}
         # The packages in the project that the files install.
         self.directories: list[Path] = []
@@ -60,12 +57,6 @@ class FileRequirements(Requirements):
         """Without a lock, uv knows only these of the options of `uv run`."""
         chosen = (it for it in self._uv.choices if it.startswith(("--extra=", "--all-extras", "--group=")))
         return [*super().options(), *(chosen if self.projects or not self.locked else [])]
-
-    def _add_lock(self, directory: Path, workspace: Path, extras: str) -> None:
-        """At home, `uv run` would first write a new lock."""
-        if self._is_for_uv and (line := _edited_since_lock(directory / "pyproject.toml", workspace / "uv.lock")):
-            raise CiroError("packages", f"pyproject.toml asks for {line}, and uv.lock is older. Run `uv lock`")
-        super()._add_lock(directory, workspace, extras)
 
     def _groups(self) -> list[str]:
         return self._uv.choices
@@ -167,22 +158,6 @@ def with_packages_in(
     left_out |= {name for name, it in here.packages.items() if Path(it.source) in built}
     every = {name: it for packages in found.values() for name, it in packages.items()} | own
     return {name: it for name, it in every.items() if name not in left_out}
-
-
-def _edited_since_lock(project: Path, lock: Path) -> str | None:
-    """A requirement that the lock has with other limits. `uv lock --check` would also fail for another index."""
-    document = document_of(project)
-    table = document.get("project", {})
-    lists = [table.get("dependencies", []), *table.get("optional-dependencies", {}).values()]
-    lists += document.get("dependency-groups", {}).values()
-    locked = re.findall(r'\{ name = "([^"]+)"[^}]*specifier = "([^"]+)"', text_of(lock))
-    for line in (it for listed in lists for it in listed if isinstance(it, str)):
-        with contextlib.suppress(ValueError):
-            wanted = Requirement(line).specifier
-            limits = [SpecifierSet(it) for name, it in locked if name == name_in(line)]
-            if wanted and limits and wanted not in limits:
-                return line
-    return None
 
 
 def _is_script_with_list(path: Path) -> bool:

@@ -53,15 +53,22 @@ def own() -> Home:
     return Home(bundle.FULL_VERSION, sys.prefix, sys.path, sys.executable)
 
 
-def find(program: str, uv: UvRun | None) -> Home:
-    """That of `uv run`, else the environment in which the program lies, else the active one, else our own. Blocks."""
+def find(program: str, uv: UvRun | None, root: Path) -> Home:
+    """That of `uv run`, else the program's environment, else the active one, the project's, or ours."""
     if uv:
         return _of_uv(uv)
     if is_in_environment(program):
         return _in_environment(Path(program).absolute().parents[1])
     active = (os.environ[name] for name in _ACTIVE if os.environ.get(name))
     prefix = next((it for it in active if not _is_base(it)), None)
-    return _in_environment(Path(prefix)) if prefix else own()
+    if prefix:
+        return _in_environment(Path(prefix))
+    if PYTHON.fullmatch(os.path.basename(program)) or Path(sys.prefix).is_relative_to(root):
+        return own()
+    # A script or a Makefile may activate the project's environment by itself.
+    above = (it for it in [Path.cwd(), *Path.cwd().parents] if it.is_relative_to(root))
+    inside = (it / name for it in above for name in (".venv", "venv") if (it / name / "pyvenv.cfg").is_file())
+    return _in_environment(next(inside, Path(sys.prefix)))
 
 
 def is_in_environment(program: str) -> bool:

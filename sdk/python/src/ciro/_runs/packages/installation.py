@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
+from ... import _credentials
 from ..._functions.packages import cache, installed, pure
 from ..._functions.packages.requirements import name_in
 from . import remembered
@@ -101,7 +102,13 @@ class Installation:
         package = self.packages[name]
         if not package.paths:
             return pure.files_of(self.distributions()[name].distribution)
-        return pure.files_of_modules([it.replace(".", "/") for it in package.modules], [*map(Path, package.paths)])
+        files = pure.files_of_modules([it.replace(".", "/") for it in package.modules], [*map(Path, package.paths)])
+        # The source of an editable package may lie beside its author's keys.
+        return {name: path for name, path in files.items() if path.suffix == ".py" or not _is_private(name, path)}
+
+
+def _is_private(name: str, path: Path) -> bool:
+    return _credentials.has_name(name) or _credentials.are_in_file(path)
 
 
 def _metadata_in(directory: str) -> list[object]:

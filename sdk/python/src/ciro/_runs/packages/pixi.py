@@ -15,7 +15,9 @@ from . import builds
 
 _PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 _RUN = re.compile(r"pixi +r(?:un)? [^\n;&|]*")
-_CHOICE = re.compile(r"""pixi +r(?:un)?(?: +(?:-m|--manifest-path) +\S+| +-\S+)*? +(?:-e|--environment)[ =]+["']?([\w-]+)""")
+_CHOICE = re.compile(
+    r"""pixi +r(?:un)?(?: +(?:-m|--manifest-path) +\S+| +-\S+)*? +(?:-e|--environment)[ =]+["']?([\w-]+)"""
+)
 _ACTIVE = "PIXI_ENVIRONMENT_NAME"
 
 

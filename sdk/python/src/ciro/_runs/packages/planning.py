@@ -13,8 +13,9 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
+from ..._errors import CiroError
 from ..._functions.packages import cache, gpus
-from ..._functions.packages.indexes import Uv, UvFailed
+from ..._functions.packages.indexes import Uv, UvFailed, complaint_about_lock
 from ..._functions.packages.locks import Lock, Target
 from ..._functions.packages.requirements import name_in
 from ..._transport import log
@@ -80,13 +81,24 @@ def plan(request: Request, here: Installation) -> Plan:
     wanted, workers = request.wanted, request.workers
     uv = Uv(wanted.directory())
     uv.mix_with_pytorch(wanted.indexes("--extra-index-url"))
-    of_files = [request.shown, wanted.identity(), request.why_installed, request.may_replace, request.is_listed]
+    of_files = [
+        request.shown,
+        wanted.identity(),
+        wanted.needs_current_lock,
+        request.why_installed,
+        request.may_replace,
+        request.is_listed,
+    ]
     of_code = [sorted(it) for it in (request.used.certain, request.used.possible, request.used.missing)]
     of_home = [request.own, sorted(request.of_conda), here.stamp, here.home.version, str(request.root)]
     name = cache.key(_FORMAT, uv.stamp, workers, of_files, of_code, of_home)
     known = Plan(*fields) if (fields := remembered.load(name)) else None
     if known and _is_current(known, request, here):
         return known
+    for project in wanted.locked if wanted.needs_current_lock else []:
+        if complaint := complaint_about_lock(project.directory):
+            hint = "Run `uv lock`, or take the lock as it is with `uv run --frozen`."
+            raise CiroError("packages", f"uv.lock does not fit the project:\n{complaint}", hint)
     target = Target(workers.platform, here.home.version, bool(workers.gpus), here.home.executable)
     try:
         with cache.draft() as draft:

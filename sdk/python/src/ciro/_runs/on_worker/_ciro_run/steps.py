@@ -25,6 +25,7 @@ from .tools import Failed, Tools
 _SITE, _PREFIX, _WRITTEN = "site", "env", "written"
 # No save takes a file of that name.
 _CONDA_FILE = ".env.ciro.yml"
+_TASK_CACHE = "task-cache-v0"
 _SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
 
 
@@ -125,6 +126,9 @@ class Installer:
 
     def _with_pixi(self, pixi: Pixi) -> dict[str, str]:
         manifest = os.path.join(self._project, pixi["manifest"])
+        # pixi notes each task that has run. Those notes belong to this run's files.
+        task_cache = os.path.join(self._project, ".pixi", _TASK_CACHE)
+        os.makedirs(task_cache, exist_ok=True)
         chosen = [f"--environment={name}" for name in pixi["environments"]]
 
         def fill(entry: str) -> None:
@@ -133,6 +137,8 @@ class Installer:
                 "pixi", ["install", "--manifest-path", manifest, *chosen], self._project, {"PIXI_HOME": entry}
             )
             _keep_user_site(f"{glob.escape(entry)}/{_PREFIX}/*/envs/*")
+            for workspace in glob.glob(f"{glob.escape(entry)}/{_PREFIX}/*"):
+                os.symlink(task_cache, os.path.join(workspace, _TASK_CACHE))
 
         entry = self._provide_with_project("pixi", pixi, "the environment with pixi", fill)
         program = self._tools.path_of("pixi")
