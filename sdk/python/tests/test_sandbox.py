@@ -2,6 +2,7 @@
 
 import http.server
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -88,7 +89,7 @@ def test_a_job_finds_nothing_of_another_client_or_of_the_worker_also_through_ssh
     cy.write({"neighbour.py": NEIGHBOUR})
     cy.env["KEY"] = "hunter2"
     with cy.running("--no-packages", "--gpus", "1", "--secret", "KEY", "python", "neighbour.py") as neighbour:
-        until(lambda: "listening" in neighbour.shown())
+        until(lambda: re.search("listening.*\n", neighbour.shown()))
         assert "listening nvidia1 nvidiactl" in neighbour.shown()
         assert shown(user, SEARCH, "--gpus", "1") == "/dev/nvidia0\n"
         user.run("--no-packages", "--detach", "sleep", "600")
