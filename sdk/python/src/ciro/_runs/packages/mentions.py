@@ -14,7 +14,7 @@ from ..._functions.packages import cache
 from . import remembered
 
 CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
-_FORMAT = 4
+_FORMAT = 5
 # A larger file is data, unless it is Python.
 _BYTES_MAX = 256 << 10
 # Some file systems have coarse times, so a file that is younger may change again unnoticed.
@@ -109,8 +109,8 @@ def _in_file(file: str, text: str) -> Mentions:
         return in_python(text)
     if file.endswith(".ipynb"):
         lines = re.findall(r'(?m)^\s*"(\s*(?:from|import) [^\\"]*)', text)
-        # A notebook runs in that kernel.
-        return in_python("\n".join([*lines, "import ipykernel"]))
+        # A notebook runs in that kernel, and IPython needs the second package to read it.
+        return in_python("\n".join([*lines, "import ipykernel", "try: import nbformat"]))
     if file.endswith(CONFIGURATIONS):
         return Mentions([], [], sorted(set(_DOTTED.findall(re.sub(r"(?m)(^|\s)#.*", "", text)))), [], False)
     return in_shell(text)
