@@ -23,7 +23,13 @@ from run_user import COMMAND, User
 from sandbox_lab import sandbox_lab
 
 BYTES_PER_SECOND = 20e6 / 8
-TRAIN = "import numpy, torch\nprint('first', flush=True)\n"
+TRAIN = """
+import sys, time
+begun = time.monotonic()
+import numpy, torch
+print("first", flush=True)
+print(f"the imports took {time.monotonic() - begun:.1f} s", file=sys.stderr)
+"""
 INSTALL = "uv venv -q --python {python} && uv pip install -q -r requirements.txt"
 
 
