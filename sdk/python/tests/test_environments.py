@@ -1,17 +1,20 @@
 """A PC installs a run's packages, and keeps them whole. The laptop sends only what the PC cannot get."""
 
+import os
 import shutil
 import subprocess
 import sys
 import threading
 import time
+import zipfile
 from pathlib import Path
 
 import pytest
 from conftest import until
 from lab_proxy import INDEX, lab_proxy
 from run_user import write
-from sandbox_lab import sandbox_lab
+from sandbox_lab import NOBODY, Pc, sandbox_lab
+from small_lab import Disk
 from test_run_packages import release, source_of, without_wheel
 
 long = pytest.mark.long
@@ -286,3 +289,25 @@ def test_pixi_runs_its_tasks_if_the_project_lists_linux(user):
     assert "/envs/default/bin/jq\n3.11\n" in user.run("--memory", "2g", "sh", "go.sh").stdout
     computed = user.run("--memory", "2g", "sh", "-c", "name=py; pixi run -e $name python train.py", code=None)
     assert computed.returncode and not computed.stdout
+
+
+@long
+def test_a_disk_that_fills_during_an_installation_is_named_and_the_next_run_works(lab, user):
+    publish("alpha")
+    with zipfile.ZipFile(publish("huge"), "a", zipfile.ZIP_DEFLATED) as wheel:
+        wheel.writestr("huge.bin", bytes(300 << 20))
+    (offered := lab.root / "small-only").mkdir()
+    (offered / "mark").touch()
+    pc = Pc(lab, "small", [offered], http_proxy=lab.proxy.for_pcs, https_proxy=lab.proxy.for_pcs)
+    with Disk(pc.data, 256):
+        os.chown(pc.data, NOBODY, NOBODY)
+        pc.start()
+        try:
+            until(lambda: str(offered) in str(user.get("/job-types")))
+            user.write({"requirements.txt": "alpha\nhuge"})
+            command = ["--needs", str(offered), "python", "-c", "import alpha; print(alpha.VERSION)"]
+            assert "disk is full" in user.run(*command, code=125).stderr and not entries_on(pc, "lock")
+            user.write({"requirements.txt": "alpha"})
+            assert user.run(*command).stdout == "1\n"
+        finally:
+            pc.stop()
