@@ -44,7 +44,7 @@ pub(super) struct WorkerOffer<'a> {
     gpu_memory_mb: u64,
     /// The newest CUDA version that their driver supports, such as 12.8.
     cuda_version: Option<String>,
-    /// That of their GPUs, such as 8.9.
+    /// The compute capability of their GPUs, such as 8.9.
     compute_capability: Option<&'a str>,
     /// As `uname -m` prints it on Linux.
     architecture: Option<&'a str>,
