@@ -29,7 +29,7 @@ const MESSAGES_MAX: usize = 1 << 16;
 
 pub(crate) fn config() -> Arc<Config> {
     let mut config = Config::default();
-    config.methods = [MethodKind::None].as_slice().into();
+    config.methods = [MethodKind::None, MethodKind::Password].as_slice().into();
     config.keys = vec![Ed25519Keypair::from_seed(&rand::random()).into()];
     config.inactivity_timeout = None;
     config.channel_buffer_size = MESSAGES_MAX;
@@ -110,6 +110,11 @@ impl Handler for Connection {
             self.place = Place::of_run(directory).await;
         }
         Ok(Auth::Accept)
+    }
+
+    /// The pipe has authenticated the client. Some libraries, such as Paramiko, never try the method `none`.
+    async fn auth_password(&mut self, user: &str, _password: &str) -> Result<Auth, Self::Error> {
+        self.auth_none(user).await
     }
 
     async fn channel_open_session(

@@ -8,7 +8,7 @@ mod packet;
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File, ReadDir};
-use std::io::{self, BufReader, Write as _};
+use std::io::{self, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, symlink};
@@ -40,8 +40,16 @@ const READLINK: u8 = 19;
 const SYMLINK: u8 = 20;
 const EXTENDED: u8 = 200;
 
-const EXTENSIONS: [&str; 4] =
-    ["posix-rename@openssh.com", "hardlink@openssh.com", "fsync@openssh.com", "limits@openssh.com"];
+/// With their versions.
+const EXTENSIONS: [(&str, &str); 7] = [
+    ("posix-rename@openssh.com", "1"),
+    ("hardlink@openssh.com", "1"),
+    ("fsync@openssh.com", "1"),
+    ("limits@openssh.com", "1"),
+    ("statvfs@openssh.com", "2"),
+    ("lsetstat@openssh.com", "1"),
+    ("copy-data", "1"),
+];
 
 /// Open files and directories. A further one is refused.
 const HANDLES_MAX: usize = 512;
@@ -111,12 +119,28 @@ impl Server {
             b"posix-rename@openssh.com" => fs::rename(request.path()?, request.path()?).map(Reply::done),
             b"hardlink@openssh.com" => fs::hard_link(request.path()?, request.path()?).map(Reply::done),
             b"fsync@openssh.com" => self.file(request)?.sync_all().map(Reply::done),
+            b"statvfs@openssh.com" => describe_disk(request.path()?),
+            b"lsetstat@openssh.com" => change_unless_link(request.path()?, request),
+            b"copy-data" => self.copy(request),
             b"limits@openssh.com" => {
                 let limits = [PACKET_MAX, DATA_MAX, DATA_MAX, HANDLES_MAX];
                 Ok(limits.into_iter().fold(Reply::new(packet::EXTENDED_REPLY), |reply, limit| reply.long(limit as u64)))
             }
             _ => Err(io::ErrorKind::Unsupported.into()),
         }
+    }
+
+    /// A length of 0 stands for the rest of the file. A device would never end, so its size of 0 counts too.
+    fn copy(&self, request: &mut Request<'_>) -> io::Result<Reply> {
+        let mut source = self.file(request)?;
+        let start = request.long()?;
+        let length = request.long()?;
+        let mut target = self.file(request)?;
+        let rest = source.metadata()?.len().saturating_sub(start);
+        source.seek(SeekFrom::Start(start))?;
+        target.seek(SeekFrom::Start(request.long()?))?;
+        io::copy(&mut source.take(if length == 0 { rest } else { length.min(rest) }), &mut target)?;
+        Ok(Reply::done(()))
     }
 
     fn open(&mut self, path: &Path, wishes: u32, attributes: &Changes) -> io::Result<Reply> {
@@ -192,6 +216,19 @@ fn write(file: &File, offset: u64, data: &[u8]) -> io::Result<Reply> {
 
 fn change(path: &Path, request: &mut Request<'_>) -> io::Result<Reply> {
     Changes::read(request)?.apply(path).map(Reply::done)
+}
+
+/// Linux has no mode for a link. Only the times and the owner of one could be changed, which no client needs.
+fn change_unless_link(path: &Path, request: &mut Request<'_>) -> io::Result<Reply> {
+    if path.symlink_metadata()?.is_symlink() { Err(io::ErrorKind::Unsupported.into()) } else { change(path, request) }
+}
+
+fn describe_disk(path: &Path) -> io::Result<Reply> {
+    let disk = rustix::fs::statvfs(path)?;
+    let blocks = [disk.f_bsize, disk.f_frsize, disk.f_blocks, disk.f_bfree, disk.f_bavail];
+    // The protocol has only the flags for read-only and nosuid.
+    let others = [disk.f_files, disk.f_ffree, disk.f_favail, disk.f_fsid, disk.f_flag.bits() & 3, disk.f_namemax];
+    Ok(blocks.into_iter().chain(others).fold(Reply::new(packet::EXTENDED_REPLY), Reply::long))
 }
 
 fn make_directory(path: &Path, attributes: &Changes) -> io::Result<Reply> {

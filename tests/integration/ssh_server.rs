@@ -142,6 +142,10 @@ async fn files_travel_both_ways_with_their_names_modes_and_times() {
     assert_eq!(fs::read_to_string(client.path("soft")).unwrap(), "short");
     assert_eq!(job.join("soft").read_link().unwrap(), PathBuf::from("d/b"));
 
+    let report = client.succeed("sftp", &["-b", "-", "host"], "cp hard copy\nchmod -h 640 copy\ndf\n").await;
+    assert!(report.contains("%Capacity"), "{report}");
+    assert_eq!(client.said("stat -c %a copy; cat copy").await, "640\nshort");
+
     let missing = client.run("scp", &["host:missing", "."], b"").await;
     assert!(String::from_utf8_lossy(&missing.stderr).contains("No such file"), "{missing:?}");
     assert!(!client.run("scp", &["short", "host:/dev/full"], b"").await.status.success());

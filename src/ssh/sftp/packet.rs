@@ -34,8 +34,9 @@ pub fn read(input: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
 }
 
 /// The first reply, which has the protocol's version in the place of an id.
-pub fn greeting(extensions: &[&str]) -> Vec<u8> {
-    extensions.iter().fold(Reply::new(VERSION), |reply, name| reply.bytes(name.as_bytes()).bytes(b"1")).finish(3)
+pub fn greeting(extensions: &[(&str, &str)]) -> Vec<u8> {
+    let fields = extensions.iter().flat_map(|(name, version)| [name, version]);
+    fields.fold(Reply::new(VERSION), |reply, field| reply.bytes(field.as_bytes())).finish(3)
 }
 
 /// The fields that are still to be read.

@@ -32,7 +32,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     openssh.program()
     own, config = _write_own(), Path.home() / ".ssh/config"
-    line = f'Include "{own.as_posix()}"'
+    line = f'Include "{_path_for_include(own)}"'
     is_included = config.is_file() and os.fsencode(line) in config.read_bytes().splitlines()
     if not is_included and (arguments.install or _is_wanted(config)):
         _prepend(config, line)
@@ -45,6 +45,13 @@ async def main(arguments: argparse.Namespace) -> int:
         print(line)
     await _warn_of_strangers()
     return 0
+
+
+def _path_for_include(path: Path) -> str:
+    """The `ssh` of Git Bash takes `C:/…` for a relative path."""
+    if os.name == "nt" and path.is_relative_to(Path.home()):
+        return f"~/{path.relative_to(Path.home()).as_posix()}"
+    return path.as_posix()
 
 
 def _write_own() -> Path:

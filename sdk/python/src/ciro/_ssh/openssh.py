@@ -10,11 +10,10 @@ import re
 import shlex
 import shutil
 import socket
-import subprocess
 import sys
 import sysconfig
 from collections.abc import Sequence
-from pathlib import Path
+from pathlib import Path, PureWindowsPath
 from typing import NamedTuple
 
 from .._errors import CiroError
@@ -22,6 +21,9 @@ from .._errors import CiroError
 SUFFIX = ".ciro"
 # OpenSSH's own exit code, as for a broken connection.
 BROKEN = 255
+
+# Windows' own OpenSSH translates this name, and that of Git Bash would take `nul` for an ordinary file.
+_NO_FILE = "/dev/null"
 
 # What a server could take from the client. `ssh -G` prints the keys in lower case.
 OFFERS = (
@@ -37,7 +39,7 @@ _OPTIONS = {
     "User": "ciro",
     "IdentityAgent": "none",
     "StrictHostKeyChecking": "no",
-    "UserKnownHostsFile": os.devnull,
+    "UserKnownHostsFile": _NO_FILE,
     "UpdateHostKeys": "no",
     "ControlPath": "none",
     # A save pauses the server with its job.
@@ -92,8 +94,14 @@ def program() -> str:
 
 def options(host: str) -> dict[str, str]:
     """`host` is the argument of `ciro connect`."""
-    quoted = subprocess.list2cmdline(_own_command()) if os.name == "nt" else shlex.join(_own_command())
+    quoted = for_windows(_own_command()) if os.name == "nt" else shlex.join(_own_command())
     return {"ProxyCommand": f"{quoted.replace('%', '%%')} connect {host}", **_OPTIONS}
+
+
+def for_windows(command: Sequence[str]) -> str:
+    """The `ssh` of Git Bash gives the line to a shell, which would remove backslashes."""
+    program, *arguments = command
+    return " ".join([f'"{PureWindowsPath(program).as_posix()}"', *arguments])
 
 
 def _own_command() -> list[str]:
@@ -110,7 +118,7 @@ def command(job_id: str, ports: Sequence[Port], flags: Sequence[str] = (), line:
     own = {**options(job_id), "ExitOnForwardFailure": "yes"}
     # The server lets the host `job` reach only the job's own sockets.
     forwards = [f"-L127.0.0.1:{port.local}:job:{port.of_job}" for port in ports]
-    words = [program(), "-F", os.devnull, *(f"-o{key}={value}" for key, value in own.items()), *forwards, *flags]
+    words = [program(), "-F", _NO_FILE, *(f"-o{key}={value}" for key, value in own.items()), *forwards, *flags]
     return [*words, "--", f"job{SUFFIX}", *([line] if line is not None else [])]
 
 
