@@ -87,6 +87,11 @@ pub struct Capabilities {
     /// the newest that the driver supports, such as 12.4
     #[prost(string, tag = "26")]
     pub cuda_version: ::prost::alloc::string::String,
+    /// the working GPUs that are not in gpu_count, because another program uses them
+    #[prost(uint32, tag = "27")]
+    pub owners_gpus: u32,
+    #[prost(uint64, tag = "28")]
+    pub owners_gpus_since_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ModelTerms {

@@ -261,6 +261,32 @@ pub struct Heartbeat {
     pub reach: u64,
     #[prost(message, optional, tag = "21")]
     pub terms: ::core::option::Option<WorkerTerms>,
+    /// of at most 64 running attempts that reserve resources
+    #[prost(message, repeated, tag = "22")]
+    pub utilization: ::prost::alloc::vec::Vec<Utilization>,
+}
+/// An attempt's use of resources in the last seconds. It is only shown, and never enters the log.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Utilization {
+    /// of the attempt in running, from 0
+    #[prost(uint32, tag = "1")]
+    pub place: u32,
+    /// counts the measurements of the attempt; a heartbeat repeats the last one
+    #[prost(uint32, tag = "2")]
+    pub number: u32,
+    #[prost(uint32, tag = "3")]
+    pub millicpus: u32,
+    #[prost(uint32, tag = "4")]
+    pub memory_mb: u32,
+    /// the mean over its GPUs; absent without GPUs, or if they do not report it
+    #[prost(uint32, optional, tag = "5")]
+    pub gpu_percent: ::core::option::Option<u32>,
+    /// of the fullest of them
+    #[prost(uint32, optional, tag = "6")]
+    pub gpu_memory_mb: ::core::option::Option<u32>,
+    /// for how long all of them have been idle
+    #[prost(uint32, tag = "7")]
+    pub gpu_idle_secs: u32,
 }
 /// What clients may know of a worker before they submit, beyond its registration. It is only shown: the bids decide.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -827,6 +853,9 @@ pub struct Assignment {
     /// the cluster has limits, so the job sees no GPU that it neither reserves nor requires
     #[prost(bool, tag = "43")]
     pub gpus_are_limited: bool,
+    /// only for workers with the feature utilization; 0: none
+    #[prost(uint32, tag = "44")]
+    pub idle_timeout_secs: u32,
 }
 /// The header of a pipe that a coordinator opens to the SSH server of an attempt.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

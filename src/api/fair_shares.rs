@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //!
-//! * A caller that may only submit sees no job of another client. It sees their names, holdings and limits only if an
-//!   administrator has made those public.
+//! * A caller that may only submit sees no job of another client. It sees their names, holdings and limits, and
+//!   how busy their GPUs are, only if an administrator has made those public.
 //! * The lists of an answer have fixed bounds, and the answer says how much they leave out.
 
 mod clients;
@@ -12,6 +12,7 @@ pub mod machines;
 pub mod turns;
 
 use ciro_base::clock;
+use ciro_base::soft_state::utilization::HeldGpus;
 use ciro_bodies::shares::{ClientBody, LimitBody, PlaceBody, SharesBody};
 use ciro_domain::State;
 use ciro_domain::jobs::job::Source;
@@ -46,11 +47,17 @@ fn body(state: &State, presence: &Presence, caller: &Authorized) -> SharesBody {
     let rules = state.share_rules();
     let machines = Machines::of(state, presence);
     let sees_others = rules.is_public || caller.scope == Scope::All;
-    let (clients, clients_omitted) = if sees_others { clients::all(state) } else { (vec![], 0) };
-    let own = match caller.source {
+    let (mut clients, clients_omitted) = if sees_others { clients::all(state) } else { (vec![], 0) };
+    let mut own = match caller.source {
         Source::Client(client) => Some(ClientBody::of(state, client)),
         Source::Api | Source::Kafka | Source::Chain => None,
     };
+    let loads = HeldGpus::of(state, &presence.heartbeats, clock::instant()).by_name(state);
+    for client in clients.iter_mut().chain(&mut own) {
+        let load = loads.get(&client.client.as_deref()).copied().unwrap_or_default();
+        client.gpu_percent = load.percent();
+        client.idle_gpus = load.idle;
+    }
     let turns = turns::all(state, clock::now().max(state.now()));
     let listed = turns.filter(|(job, _)| caller.scope.lists(job.source)).take(PLACES_MAX);
     let queues = state.queues().filter(|(job, _)| job.spec.claim().is_some() && caller.scope.lists(job.source));

@@ -34,6 +34,7 @@ mod summary;
 pub(crate) mod too_low;
 mod types;
 mod update;
+mod utilization;
 
 pub use callback::{QUESTIONS_MAX as CALLBACK_QUESTIONS_MAX, answer as answer_about_callback};
 pub use explain::answer as answer_about_job;
@@ -73,7 +74,8 @@ pub fn routes(limits: &Limits) -> Vec<Route> {
         lists(),
         parts(),
         bulk::routes(),
-        vec![keyed::route(), results::route(), summary::route(), types::route()],
+        vec![keyed::route(), results::route(), summary::route(), utilization::route()],
+        types::routes(),
     ]
     .concat()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ciro_base::soft_state::utilization::HeldGpus;
 use ciro_base::telemetry::gauges::{Follower, Gauges, Retained};
 use ciro_base::telemetry::{gauges, metrics};
 use ciro_base::{clock, telemetry};
@@ -73,6 +74,7 @@ pub fn gauges(context: &Context) -> Gauges {
         unmatched_secs: state.unmatched_since().map_or(0, |since| clock::now().since(since) / 1_000),
         balances: telemetry::balances::Gauges::of(state),
         checks: telemetry::checks::Gauges::of(state),
+        gpus: telemetry::gpus::Gauges::of(state, &HeldGpus::of(state, &context.heartbeats, clock::instant())),
         jobs_submitted_total: state.submitted_total(),
         jobs_ended_total: FINAL.into_iter().map(|end| (end.as_str(), state.ended_total(end))).collect(),
         recent_waits_ms: recent(state, Job::wait_ms),

@@ -78,9 +78,11 @@ fn require(headers: &HeaderMap, name: HeaderName, word: &str) -> Result<(), Prob
     if lists(headers, &name, word) { Ok(()) } else { Err(invalid(&name, word)) }
 }
 
+const HINT: &str = "This route is a WebSocket, which `ciro ssh` uses. A proxy must pass on Upgrade and Connection.";
+
 fn invalid(name: &HeaderName, expected: &str) -> Problem {
     let problem = Problem::new(Code::InvalidHeader, format!("the header {name} must be {expected}"));
-    problem.field(name.as_str()).hint("This route is a WebSocket. `ciro ssh` uses it.")
+    problem.field(name.as_str()).hint(HINT)
 }
 
 /// The value of [`REFUSAL`], if the request asks for a WebSocket.

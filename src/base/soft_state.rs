@@ -1,7 +1,7 @@
 //! State that nodes exchange outside the log: each node collects it itself, and collects it again after a restart.
 //!
-//! [`heartbeats`] has the last heartbeat of each worker, [`progress`] the progress of running attempts, [`unplaced`]
-//! and [`refusals`] the reasons why jobs found no worker, [`callback_tries`] the failed tries of waiting callbacks. Decisions that must
+//! [`heartbeats`] has the last heartbeat of each worker, [`progress`] the progress of running attempts,
+//! [`utilization`] what they use, [`unplaced`] and [`refusals`] the reasons why jobs found no worker, [`callback_tries`] the failed tries of waiting callbacks. Decisions that must
 //! be certain use the log.
 
 pub mod callback_tries;
@@ -13,6 +13,7 @@ pub mod terms;
 pub mod unavailable;
 pub mod unplaced;
 mod unreachable;
+pub mod utilization;
 
 pub use callback_tries::CallbackTries;
 pub use heartbeats::{HeartbeatWatch, Heartbeats, LastHeartbeat};

@@ -20,6 +20,7 @@ mod counters;
 pub mod database;
 pub mod files;
 pub mod gauges;
+pub mod gpus;
 pub mod graphite;
 mod histogram;
 pub mod history;

@@ -67,8 +67,9 @@ pub const KEEPS_FAILING: &str = "keeps_failing";
 pub const APPRAISE: &str = "appraise";
 
 /// The features that workers of this build register with.
-pub const FEATURES: [&str; 12] = [
+pub const FEATURES: [&str; 13] = [
     "logs",
+    ciro_domain::workers::gpus::UTILIZATION_FEATURE,
     ciro_domain::jobs::sandbox::FEATURE,
     APPRAISE,
     ciro_domain::jobs::resources::FEATURE,

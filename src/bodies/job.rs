@@ -29,6 +29,7 @@ use super::requirements::RequirementsBody;
 use super::runs::RunBody;
 use crate::award::WeightsBody;
 use crate::settlement::SettlementBody;
+use crate::utilization::UtilizationBody;
 use crate::{StateName, json_format, run_files};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -259,6 +260,13 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub resources: Option<inputs::ResourcesBody>,
+    /// Only while a job with `resources` runs, and after its worker has measured it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub utilization: Option<UtilizationBody>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub idle_timeout_secs: Option<u32>,
     pub requirements: RequirementsBody,
     /// How bids are compared.
     #[schema(pattern = "^(balanced|best_match|lowest_cost|fastest_response|highest_reputation)$")]
@@ -386,6 +394,7 @@ impl JobBody {
             run: spec.run_labels().map(RunDto::of),
             sandbox: spec.sandbox().map(SandboxDto::of),
             ssh: spec.ssh().map(ciro_domain::jobs::ssh::Ssh::as_str).map(str::to_owned),
+            idle_timeout_secs: spec.idle_timeout_secs(),
             keep_warm_secs: spec.keep_warm_secs(),
             model: spec.model().map(|request| request.name.clone()),
             env: spec.env().cloned(),

@@ -36,6 +36,7 @@ pub mod shares;
 mod state_name;
 pub mod summary;
 pub mod totals;
+pub mod utilization;
 pub mod worker;
 
 use ciro_submission::json_format;

@@ -13,7 +13,8 @@ use crate::inputs::ResourcesBody;
 pub struct SharesBody {
     /// The sum over all workers that are neither offline nor banned.
     pub cluster: Usage,
-    /// Up to 100 workers: those with GPUs first, and among them those with the most free ones.
+    /// Up to 100 workers: those with GPUs first, and among them those with the most free ones. One that has been offline
+    /// for 14 days is left out.
     pub workers: Vec<MachineBody>,
     pub workers_omitted: usize,
     /// The caller's client; null without a token.
@@ -77,6 +78,11 @@ pub struct ClientBody {
     pub held: ResourcesBody,
     /// The part of `held` that does not count towards the limit.
     pub preemptible: ResourcesBody,
+    /// The mean load of its held GPUs. Null if none is measured.
+    #[schema(maximum = 100)]
+    pub gpu_percent: Option<u32>,
+    /// The held GPUs that have been idle for ten minutes.
+    pub idle_gpus: u32,
     /// The limit in force: its own, or else the default.
     pub limit: LimitBody,
     pub has_own_limit: bool,
@@ -105,6 +111,8 @@ impl ClientBody {
             client: None,
             held: ResourcesBody::of(holding.all()),
             preemptible: ResourcesBody::of(holding.preemptible),
+            gpu_percent: None,
+            idle_gpus: 0,
             limit: LimitBody::of(Limit::default()),
             has_own_limit: false,
         }
@@ -130,7 +138,27 @@ pub struct MachineBody {
     #[schema(pattern = "^(online|busy|paused|not_ready|draining|unhealthy|offline|banned)$")]
     pub state: String,
     pub gpu_model: String,
+    /// MiB of its smallest GPU.
+    pub gpu_memory_mb: u64,
+    /// The GPUs that its owner is using. They are not in `usage`.
+    pub owners_gpus: u32,
+    /// Since when it is offline, or else since when its owner uses GPUs.
+    #[schema(format = DateTime)]
+    pub since: Option<String>,
+    /// Null if it has none.
+    pub hourly_prices: Option<HourlyPricesBody>,
+    /// The directories that its owner offers to jobs.
+    pub directories: Vec<String>,
     pub usage: Usage,
+}
+
+/// Amounts for one hour of what a job reserves.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = MachinePrices)]
+pub struct HourlyPricesBody {
+    pub per_gpu: String,
+    pub per_cpu: String,
+    pub per_memory_gb: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

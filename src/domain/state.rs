@@ -392,6 +392,11 @@ impl State {
         self.shares.bytes_of(client)
     }
 
+    /// The workers that waiting jobs may count on.
+    pub fn expected_workers(&self, now: Timestamp) -> impl Iterator<Item = &Arc<Worker>> {
+        self.workers().filter(move |worker| worker.is_expected(now))
+    }
+
     pub fn free_resources(&self, worker: &Worker) -> Resources {
         worker.capabilities.resources().minus(self.index.reserved.get(&worker.id).copied().unwrap_or_default())
     }

@@ -2,6 +2,7 @@
 //! It may use `basics`, `files`, `jobs`, `market`, `money` and `trust`.
 
 mod accepted_inputs;
+pub mod gpus;
 pub mod matching;
 pub mod reputation;
 pub mod worker;

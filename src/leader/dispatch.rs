@@ -229,6 +229,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         save_every_secs: job.spec.save_every_secs().unwrap_or(0),
         checkpoint: job.spec.start_checkpoint().map(wire::file_to_proto),
         save_grace_secs: job.spec.save_grace_secs().unwrap_or(0),
+        idle_timeout_secs: job.spec.idle_timeout_secs().unwrap_or(0),
         keep_warm_secs: warm.map_or(0, |warm| warm.idle_secs),
         process_digest: warm.map(|warm| bytes::Bytes::copy_from_slice(&warm.digest.0)).unwrap_or_default(),
         takes_parts: job.spec.saves(),

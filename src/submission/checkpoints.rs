@@ -68,6 +68,10 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
     if let Some(run) = &submission.run {
         extensions.push(JobExtension::Run(run.checked()?.into()));
     }
+    if submission.idle_timeout_secs.is_some() {
+        let secs = integer("idle_timeout_secs", submission.idle_timeout_secs, 1..=TIMEOUT_MAX_SECS.into(), 0)?;
+        extensions.push(JobExtension::IdleTimeoutSecs(small(secs)));
+    }
     extensions.extend((submission.resumable == Some(false)).then_some(JobExtension::NotResumable));
     extensions.extend((submission.preemptible == Some(true)).then_some(JobExtension::Preemptible));
     extensions.extend((submission.confirms_fetch == Some(true)).then_some(JobExtension::ConfirmsFetch));

@@ -20,6 +20,8 @@ pub const RULES: &[Rule] = &[
     NOT_RESUMABLE.needs(SAVE_EVERY, "resumable cannot be false without save_every_secs"),
     RUN.needs(SAVE_EVERY, "run needs save_every_secs"),
     CONFIRMS_FETCH.needs(RUN, "confirms_fetch needs run"),
+    IDLE_TIMEOUT.needs(RUN, "idle_timeout_secs needs run"),
+    IDLE_TIMEOUT.needs(GPUS, "idle_timeout_secs needs resources.gpus"),
     PREEMPTIBLE
         .needs(SAVE_EVERY, "preemptible needs save_every_secs, and a program that continues from its checkpoint"),
     PREEMPTIBLE.excludes(NOT_RESUMABLE, "preemptible cannot be combined with resumable: false"),
@@ -90,6 +92,9 @@ const KEEP_WARM: Term = term("`keep_warm_secs`", |job| job.keep_warm_secs.is_som
 const MAX_PRICE: Term = term("`max_price`", |job| job.max_price.is_some());
 const METERED: Term = term("`metered`", |job| job.metered == Some(true));
 const CONFIRMS_FETCH: Term = term("`confirms_fetch`", |job| job.confirms_fetch == Some(true));
+const GPUS: Term =
+    term("`resources.gpus`", |job| job.resources.as_ref().and_then(|it| it.gpus).is_some_and(|it| it.0 > 0));
+const IDLE_TIMEOUT: Term = term("`idle_timeout_secs`", |job| job.idle_timeout_secs.is_some());
 const DEADLINE: Term = term("`deadline`", |job| job.deadline.is_some());
 const MODEL: Term = term("`model`", |job| job.model.is_some());
 const MODEL_LIMITS: Term = term("`model_limits`", |job| job.model_limits.is_some());
@@ -213,6 +218,11 @@ mod tests {
             (json!({"resumable": false}), "resumable"),
             (json!({"run": {"project": "a", "command": "b"}}), "run"),
             (json!({"confirms_fetch": true}), "confirms_fetch"),
+            (json!({"idle_timeout_secs": 1, "resources": {"gpus": 1}}), "idle_timeout_secs"),
+            (
+                json!({"idle_timeout_secs": 1, "save_every_secs": 1, "run": {"project": "a", "command": "a"}}),
+                "idle_timeout_secs",
+            ),
             (json!({"preemptible": true}), "preemptible"),
             (json!({"preemptible": true, "save_every_secs": 1, "resumable": false}), "preemptible"),
             (json!({"preemptible": true, "save_every_secs": 1, "deadline": "2100-01-01T00:00:00Z"}), "preemptible"),

@@ -211,6 +211,9 @@ pub struct Submission {
     pub run: Option<RunDto>,
     /// The files of the run stay until POST /jobs/{id}/fetched confirms them. This has no effect without a token.
     pub confirms_fetch: Option<bool>,
+    /// The run ends with the error timeout when all its GPUs have been idle for this long.
+    #[schema(value_type = Option<u32>, minimum = 1, maximum = 604800)]
+    pub idle_timeout_secs: Option<Int>,
     pub ssh: Option<ssh::SshDto>,
     #[serde(default, deserialize_with = "decode::object")]
     pub sandbox: Option<sandbox::SandboxDto>,

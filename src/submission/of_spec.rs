@@ -130,6 +130,7 @@ impl Submission {
             E::ExitIsFinal => self.retry.get_or_insert_default().exit_is_final = Some(true),
             E::SaveEverySecs(secs) => self.save_every_secs = int(*secs),
             E::SaveGraceSecs(secs) => self.save_grace_secs = int(*secs),
+            E::IdleTimeoutSecs(secs) => self.idle_timeout_secs = int(*secs),
             E::KeepWarmSecs(secs) => self.keep_warm_secs = int(*secs),
             E::MapSize(size) => self.map_size = Some(crate::map_size::MapSizeDto::of(*size)),
             E::Map(key) => self.map = Some(key.to_string()),

@@ -69,6 +69,7 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         resumable: job.resumable,
         preemptible: job.preemptible,
         confirms_fetch: None,
+        idle_timeout_secs: None,
         sandbox: None,
         ssh: job.ssh.map(super::ssh::SshDto),
         run: job.run.map(|run| super::RunDto { project: run.project().to_owned(), command: run.command().to_owned() }),

@@ -401,6 +401,7 @@ impl Agent {
             room: self.room(),
             running,
             progress: self.parts.attempt_runner.executor.progress().all(),
+            utilization: self.parts.attempt_runner.executor.meters.latest(),
             stopping: self.is_stopping(),
             paused: self.is_closed(),
             cannot_run: self.is_paused(),

@@ -129,7 +129,10 @@ pub struct Capabilities {
     pub ram_mb: u64,
     /// False: the worker does not offer its GPUs.
     pub use_gpus: bool,
-    pub yield_gpus: bool,
+    /// See [`File::yields_gpus`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub yield_gpus: Option<bool>,
+    pub gpu_reserve: bool,
     pub gpu_count: u32,
     pub gpu_model: String,
     pub gpu_memory_mb: u64,
@@ -148,7 +151,8 @@ impl Default for Capabilities {
             cpu_cores: 0,
             ram_mb: 0,
             use_gpus: true,
-            yield_gpus: false,
+            yield_gpus: None,
+            gpu_reserve: true,
             gpu_count: 0,
             gpu_model: String::new(),
             gpu_memory_mb: 0,
@@ -268,6 +272,11 @@ fn any_content() -> String {
 }
 
 impl File {
+    /// Whether a GPU is not offered while its owner uses it. By default that is so, unless kept processes may have GPUs.
+    pub fn yields_gpus(&self) -> bool {
+        self.capabilities.yield_gpus.unwrap_or(!self.worker.keep_warm_gpus)
+    }
+
     pub fn runs_client_code(&self) -> bool {
         self.jobs.values().any(|job| job.runs_client_code)
     }

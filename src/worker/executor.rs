@@ -40,7 +40,7 @@ mod secrets;
 mod shared_tree;
 #[cfg(test)]
 mod tests;
-
+mod utilization;
 mod warm;
 mod wasm;
 mod workspace;
@@ -110,6 +110,14 @@ impl Attempt {
     /// The time between SIGTERM and SIGKILL, if the job may still save. `usual` is that of its type.
     fn grace_to_save(&self, usual: Duration) -> Duration {
         usual.max(self.extras.save_grace)
+    }
+
+    /// Completes at the job's timeout, or when its GPUs have been idle for as long as it allows.
+    async fn until_timeout(&self) {
+        tokio::select! {
+            () = tokio::time::sleep(self.timeout) => {}
+            () = self.extras.meter.until_idle_timeout() => {}
+        }
     }
 
     /// The job's name, or else its id.
@@ -250,12 +258,13 @@ pub struct Executor {
     progress: progress::ProgressBoard,
     output_policy: Option<OutputPolicy>,
     pub(crate) kept: KeptProcesses,
+    pub(crate) meters: utilization::Meters,
 }
 
 impl Executor {
     pub fn new(job_type_configs: BTreeMap<String, JobTypeConfig>, workspace: Workspace) -> Self {
-        let (progress, kept) = Default::default();
-        Self { job_type_configs, workspace, progress, output_policy: None, kept }
+        let (progress, kept, meters) = Default::default();
+        Self { job_type_configs, workspace, progress, output_policy: None, kept, meters }
     }
 
     /// The progress of running attempts.
@@ -278,6 +287,11 @@ impl Executor {
     /// Whether the type needs a fetched input in memory: see [`Action::loads_input`].
     pub fn loads_input(&self, kind: &str) -> bool {
         self.action(kind).is_some_and(Action::loads_input)
+    }
+
+    /// Whether jobs of the type start programs on this machine, which could use a GPU.
+    pub fn starts_programs(&self, kind: &str) -> bool {
+        matches!(self.action(kind), Some(Action::Command(_) | Action::Container(_)))
     }
 
     /// The owner's limit for the outputs of a job of this type, in bytes.
@@ -407,6 +421,7 @@ impl Executor {
         let stored_max = job_type_config.max_stored_output_bytes.min(work.extras.file_max_bytes);
         let sink =
             Sink { max: job_type_config.max_output_bytes.max(stored_max), output_policy: self.output_policy.as_ref() };
+        let _measured = self.meters.list(work);
         let may_be_kept = matches!(process, Process::Container(_) | Process::Command(Program { keeps_warm: true, .. }));
         let ended = match self.kept.wish_of(work).filter(|_| may_be_kept) {
             Some(warm) => {

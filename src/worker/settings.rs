@@ -129,9 +129,10 @@ impl Settings {
             commands::warnings(file).into_iter().chain(gpus::warnings(file, &gpus)).chain(unpayable).collect();
         let price_list = PriceList::of(file);
         let refusal = file.limits.refuse_checked.then_some(ciro_domain::trust::check::NO_CHECKED_JOBS);
-        let declared =
-            [extensions(&job_type_configs, price_list.features().chain(refusal)), capabilities.extensions.clone()]
-                .concat();
+        let keeps_reserve = file.capabilities.gpu_reserve && file.capabilities.use_gpus;
+        let reserve = keeps_reserve.then_some(ciro_domain::workers::gpus::RESERVE_FEATURE);
+        let chosen = price_list.features().chain(refusal).chain(reserve);
+        let declared = [extensions(&job_type_configs, chosen), capabilities.extensions.clone()].concat();
         let mut settings = Self {
             data_dir: file.worker.data_dir.clone(),
             network: network(layered)?,
@@ -359,8 +360,17 @@ fn jobs(layered: &Layered) -> Result<Jobs, config::Error> {
         let (max_input_bytes, loads_input) = (job_type_config.max_input_bytes, job_type_config.action.loads_input());
         let modules = matches!(job_type_config.action, Action::Wasm(_)).then(|| wasm.modules.clone());
         let images = job_type_config.action.images().to_vec();
-        let of_type =
-            JobTypeTerms { rates, max_input_bytes, loads_input, max_run_secs, modules, images, ..Default::default() };
+        let is_served = matches!(job_type_config.action, Action::Http(_));
+        let of_type = JobTypeTerms {
+            price: Default::default(),
+            rates,
+            max_input_bytes,
+            loads_input,
+            is_served,
+            max_run_secs,
+            modules,
+            images,
+        };
         terms.insert(kind.clone(), of_type);
         job_type_configs.insert(kind.clone(), job_type_config);
     }

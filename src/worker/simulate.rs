@@ -177,7 +177,7 @@ impl Crowd {
             stores: self.stores.clone(),
             worker_file: None,
             gauge: self.gauge.clone(),
-            gpus: tokio::sync::watch::channel(settings.gpus.clone()).1,
+            gpu_watcher: crate::machine::gpu::Watcher::new(settings.gpus.clone(), self.gauge.clone()).into(),
         };
         let worker = resources.start(settings, mesh, &own);
         let registered = worker.registered().boxed();

@@ -306,10 +306,9 @@ async fn open(
     stores.checkpoints.migrate_last_saves(&work, &stores.output_policy.blobs);
     let last_saves = LastSave::all(&work);
     last_saves.iter().for_each(|last_save| outbox.hold(last_save.key));
-    let (detected, gpus) = watch::channel(settings.gpus.clone());
-    let [own, resting] = [(); 2].map(|()| Arc::clone(&monitor));
-    let watch = gpu::watch(detected, gauge.clone(), tasks.clone(), move |id| own.has_card(id), move || resting.rests());
-    tasks.spawn_until_stopped("graphics cards", watch);
+    let gpu_watcher = Arc::new(gpu::Watcher::new(settings.gpus.clone(), gauge.clone()));
+    let (watcher, resting) = (Arc::clone(&gpu_watcher), Arc::clone(&monitor));
+    tasks.spawn_until_stopped("GPUs", async move { watcher.watch(|| resting.rests()).await });
     let resources = Resources {
         monitor,
         identity,
@@ -320,7 +319,7 @@ async fn open(
         stores,
         worker_file: Some(worker_file),
         gauge,
-        gpus,
+        gpu_watcher,
     };
     let worker = resources.start(settings, mesh, tasks);
     last_saves.into_iter().for_each(|last_save| worker.agent.parts.attempt_runner.deliver_again(last_save));
@@ -339,14 +338,13 @@ pub(super) struct Resources {
     /// Path of `worker.json`, which is written after registration.
     pub worker_file: Option<PathBuf>,
     pub gauge: Gauge,
-    pub gpus: watch::Receiver<gpu::Gpus>,
+    pub gpu_watcher: Arc<gpu::Watcher>,
 }
 
 impl Resources {
     pub fn start(self, settings: Settings, (mesh, inbox): (Handle, Inbox), tasks: &Tasks) -> RunningWorker {
-        let Self {
-            identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge, gpus, ..
-        } = self;
+        let Self { identity, outbox, running_attempts, workspace, coordinators, stores, worker_file, gauge, .. } = self;
+        let gpus = self.gpu_watcher.subscribe();
         let is_simulated = worker_file.is_none();
         log_start(identity.id(), &settings);
         let register = watch::Sender::new(register(&settings));
@@ -376,9 +374,11 @@ impl Resources {
         let output_server = OutputServer::new(output_policy.blobs.clone(), checkpoints.clone(), logs.clone());
         let executor = executor_of(&settings, workspace).with_output_policy(output_policy.clone());
         executor.watch_readiness(tasks, &gpus);
+        executor.meters.watch(tasks);
         let attempt_runner = Arc::new(AttemptRunner {
             slots,
             executor,
+            gpus: self.gpu_watcher,
             stored_files: StoredFiles::new(inputs.clone(), output_policy.blobs.clone(), coordinator_client.clone()),
             inputs,
             shared_files,

@@ -108,7 +108,7 @@ async fn a_failed_detection_is_logged_and_repeated() {
 fn machine(state: &str, programs: &str) -> String {
     format!(
         "echo >>\"$LOCKS/runs\"; case $1 in '') echo 'CUDA Version: 12.2 |' ;; *compute-apps*) echo '{programs}' ;; \
-         *=uuid,util*) echo 'GPU-a, 2' ;; *) echo 'NVIDIA H100, 81559, 9.0, GPU-a, {state}, 535.1' ;; esac"
+         *) echo 'NVIDIA H100, 81559, 9.0, GPU-a, {state}, 535.1, 2, 6000' ;; esac"
     )
 }
 
@@ -117,7 +117,7 @@ fn machine(state: &str, programs: &str) -> String {
 async fn only_a_whole_working_and_free_gpu_with_a_fitting_driver_is_sold() {
     let mut cluster = Cluster::start(1, 0).await;
     let (healthy, desktop) = ("P8, Disabled, None", "GPU-a, /usr/bin/kwin_wayland, 25");
-    add_worker(&mut cluster, &machine(healthy, desktop), &format!("[capabilities]\nyield_gpus = true\n{LOCKS}"));
+    add_worker(&mut cluster, &machine(healthy, desktop), LOCKS);
     for (state, programs, cause) in [
         (healthy, "GPU-a, /usr/bin/ollama, 5200", "ollama uses the GPU"),
         ("P0, Enabled, None", desktop, "has MIG enabled"),

@@ -4,12 +4,14 @@
 
 use std::cmp::Reverse;
 
+use ciro_base::clock;
 use ciro_base::soft_state::LastHeartbeat;
-use ciro_bodies::shares::{MachineBody, Usage};
+use ciro_bodies::shares::{HourlyPricesBody, MachineBody, Usage};
 use ciro_domain::jobs::resources::Resources;
-use ciro_domain::workers::worker::WorkerState;
+use ciro_domain::workers::worker::{Liveness, WorkerState};
 use ciro_domain::{State, Worker};
 
+use crate::json_format;
 use crate::presence::Presence;
 use ciro_bodies::inputs::ResourcesBody;
 
@@ -32,8 +34,11 @@ pub struct Machine<'a> {
 
 impl Machines {
     pub fn of(state: &State, presence: &Presence) -> Self {
-        let mut all: Vec<_> = state.workers().map(|worker| Machine::of(state, presence, worker)).collect();
-        all.sort_by_key(|it| (it.is_gone, it.total().gpus == 0, Reverse(it.free.gpus), it.worker.capabilities.name()));
+        let now = clock::now();
+        let mut all: Vec<_> = state.expected_workers(now).map(|worker| Machine::of(state, presence, worker)).collect();
+        all.sort_by_key(|it| {
+            (it.is_gone, it.worker.capabilities.all_gpus() == 0, Reverse(it.free.gpus), it.worker.capabilities.name())
+        });
         let sum = |part: fn(&Machine) -> Resources| {
             let parts = all.iter().filter(|it| !it.is_gone).map(part);
             ResourcesBody::of(parts.fold(Resources::default(), Resources::plus))
@@ -73,11 +78,22 @@ impl<'a> Machine<'a> {
 
     fn body(&self) -> MachineBody {
         let [total, held, free] = [self.total(), self.held, self.free].map(ResourcesBody::of);
+        let has = &self.worker.capabilities;
+        let offline_since = (self.worker.verdict == Liveness::Offline).then_some(self.worker.verdict_at);
         MachineBody {
+            gpu_memory_mb: has.gpu_memory_mb,
+            owners_gpus: has.all_gpus() - has.gpu_count,
+            since: offline_since.or(has.owners_gpus().map(|gpus| gpus.since.min(clock::now()))).map(json_format::time),
+            hourly_prices: has.hourly_prices().map(|prices| HourlyPricesBody {
+                per_gpu: prices.per_gpu.to_string(),
+                per_cpu: prices.per_cpu.to_string(),
+                per_memory_gb: prices.per_memory_gb.to_string(),
+            }),
+            directories: has.directories().map(str::to_owned).collect(),
             id: self.worker.id.to_string(),
-            name: self.worker.capabilities.name().map(str::to_owned),
+            name: has.name().map(str::to_owned),
             state: self.state.to_owned(),
-            gpu_model: self.worker.capabilities.gpu_model.clone(),
+            gpu_model: has.gpu_model.clone(),
             usage: Usage { total, held, free },
         }
     }

@@ -9,6 +9,7 @@
 //! in the queue is exact up to [`EXACT`](ciro_domain::market::queue_position::EXACT), and a lower bound beyond it. The answer
 //! says what it left out. Only a [`JobView`] is taken under the state's lock, so the state is not copied for an answer.
 
+mod absences;
 mod ask_leader;
 mod ask_workers;
 mod bids;
@@ -155,7 +156,7 @@ impl JobView {
         let is_offered = on_market && job.needs_run() && limit_wait.is_none() && outage.is_none();
         let needs_workers = pending || job.needs_run();
         Some(Self {
-            workers: if needs_workers { state.workers().map(known).collect() } else { vec![] },
+            workers: if needs_workers { state.expected_workers(now).map(known).collect() } else { vec![] },
             place: is_offered.then(|| state.queue_position(&job, now)),
             open: state.open_count(),
             awaited: (phase == Phase::AwaitsParents).then(|| parents::awaited(state, &job)),

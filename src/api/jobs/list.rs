@@ -52,6 +52,7 @@ fn page(view: &State, context: &Context, too_low: &TooLow, request: &Request) ->
     for body in &mut jobs {
         let Some(job) = body.id.parse().ok().and_then(|id| view.job(id)) else { continue };
         body.reason = reasons.of(job).map(str::to_owned);
+        body.utilization = super::progress::utilization(&context.heartbeats, job);
         body.check_reason = reasons.of_check(job).map(str::to_owned);
     }
     Ok(JobList { jobs, next_cursor, applied_index: view.applied() })

@@ -1,10 +1,12 @@
-//! The progress of a job, as reported by its worker.
+//! The progress of a job and its use of resources, as reported by its worker.
 //!
-//! Progress is not replicated: every node receives it with the worker's heartbeats and does not store it. Only the
-//! progress of the current attempt is shown.
+//! Neither is replicated: every node receives them with the worker's heartbeats and does not store them. Only those
+//! of the current attempt are shown.
 
+use ciro_base::clock;
 use ciro_base::soft_state::{Heartbeats, Progress};
 use ciro_bodies::logs::ProgressEvent;
+use ciro_bodies::utilization::UtilizationBody;
 use ciro_domain::jobs::run::Run;
 use ciro_domain::{Job, JobId};
 
@@ -25,6 +27,20 @@ fn said(heartbeats: &Heartbeats, job: &Job) -> Option<(u32, Progress)> {
         progress.message.clear();
     }
     Some((attempt, progress))
+}
+
+/// `None` unless the job runs, and was measured a moment ago.
+pub(super) fn utilization(heartbeats: &Heartbeats, job: &Job) -> Option<UtilizationBody> {
+    job.spec.resources()?;
+    let run = job.runs_in_force().last().filter(|_| !job.state.is_final())?;
+    let measured = heartbeats.utilization(run.award.worker, (job.id, run.attempt), clock::instant())?;
+    Some(UtilizationBody {
+        cpus: json_format::fraction(measured.millicpus),
+        memory_mb: measured.memory_mb,
+        gpu_percent: measured.gpu_percent,
+        gpu_memory_mb: measured.gpu_memory_mb,
+        gpu_idle_secs: measured.gpu_idle_secs,
+    })
 }
 
 /// `None`: nothing is reported, or the caller may not see the job.

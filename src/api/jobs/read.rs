@@ -43,7 +43,12 @@ pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
 }
 
 async fn job_body(api: &Api, id: JobId) -> Result<JobBody, Problem> {
-    read_any_job(api, id, JobBody::of).await.map(|(body, is_old)| body.old_if(is_old))
+    let body = |state: &State, job: &Job| {
+        let mut body = JobBody::of(state, job);
+        body.utilization = progress::utilization(&api.context.heartbeats, job);
+        body
+    };
+    read_any_job(api, id, body).await.map(|(body, is_old)| body.old_if(is_old))
 }
 
 /// Returns when the job has ended, when the time is up, or if the job is unknown. Fails when the node stops.

@@ -1,20 +1,24 @@
 //! `GET /job-types`: the types of jobs that workers run. Every caller may ask, so the answer names no worker.
+//! A caller that may submit can also ask for the types of the workers with one name.
 
 mod offers;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ciro_base::clock;
 use ciro_base::soft_state::{Heartbeats, LastHeartbeat};
 use ciro_base::wire::proto::mesh::v1::{Returns, TypeTerms};
 use ciro_domain::State;
-use ciro_domain::workers::worker::{Capabilities, Worker, WorkerState};
+use ciro_domain::trust::NAMED_MAX;
+use ciro_domain::workers::worker::{Capabilities, Liveness, Worker, WorkerState};
 use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use self::offers::{Credibility, OFFERS_MAX, Offers, WorkerOffer};
+use self::offers::{Credibility, FreeRoom, OFFERS_MAX, Offers, WorkerOffer};
 use crate::access::Need;
+use crate::params::{Kind, Param};
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
@@ -27,15 +31,30 @@ const NAMES_MAX: usize = 16;
 /// Offers in an answer, beyond which each further type has only one.
 const ALL_OFFERS_MAX: usize = 2_048;
 
-pub(super) fn route() -> Route {
-    Route::get(Need::Token, "/job-types", "List the job types that workers run", list)
-        .fresh()
-        .answers::<JobTypes>(200, "The types of workers that are neither offline nor banned, by name")
+/// The shortest end of an id that stands for a worker.
+const SHORT_ID: usize = 8;
+
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        Route::get(Need::Token, "/job-types", "List the job types that workers run", list)
+            .fresh()
+            .answers::<JobTypes>(200, "The types of workers that are neither offline nor banned, by name"),
+        Route::get(Need::SeeJobs, "/job-types/of-worker", "List the job types of the workers with a name", of_worker)
+            .param(Param::new("name", Kind::Text(64), "The name, in any case, or the id, or its last 8 characters."))
+            .fresh()
+            .answers::<JobTypes>(200, "The same as of /job-types, for these workers only, and with their ids"),
+    ]
 }
 
 #[derive(Serialize, ToSchema)]
 struct JobTypes<'a> {
     job_types: Vec<JobType<'a>>,
+    /// The same for the workers that have been offline for less than 14 days. A job that needs one of them waits.
+    offline_job_types: Vec<JobType<'a>>,
+    /// Only of /job-types/of-worker: at most 64.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    worker_ids: Option<Vec<String>>,
     /// Number of types that are left out, because 1 000 others have trusted workers or more workers.
     omitted: usize,
     applied_index: u64,
@@ -82,12 +101,54 @@ struct Tally<'a> {
 
 async fn list(api: Api, _: Request) -> Result<Response, Problem> {
     let (view, heartbeats) = (api.client().view(), api.context.heartbeats.clone());
-    api.run_blocking(move || respond::json(&job_types(&view, &heartbeats))).await?
+    api.run_blocking(move || respond::json(&job_types(&view, &heartbeats, known_workers(&view).collect()))).await?
 }
 
-fn job_types<'a>(state: &'a State, heartbeats: &Heartbeats) -> JobTypes<'a> {
+async fn of_worker(api: Api, request: Request) -> Result<Response, Problem> {
+    let (view, heartbeats) = (api.client().view(), api.context.heartbeats.clone());
+    let answer = move || {
+        let name = request.text("name").unwrap_or_default();
+        let workers = Vec::from_iter(known_workers(&view).filter(|it| is_named(it, name)).take(NAMED_MAX));
+        let worker_ids = Some(workers.iter().map(|worker| worker.id.to_string()).collect());
+        respond::json(&JobTypes { worker_ids, ..job_types(&view, &heartbeats, workers) })
+    };
+    api.run_blocking(answer).await?
+}
+
+fn is_named(worker: &Worker, name: &str) -> bool {
+    let has_name = worker.capabilities.name().is_some_and(|own| own.eq_ignore_ascii_case(name));
+    has_name || (name.len() >= SHORT_ID && worker.id.to_string().ends_with(name))
+}
+
+/// The workers that may take a job, now or when they are back.
+fn known_workers(state: &State) -> impl Iterator<Item = &Worker> {
+    let may_return = |worker: &&Worker| match state.worker_state(worker) {
+        WorkerState::Banned => false,
+        WorkerState::Offline => state.access().admits(worker.id),
+        _ => true,
+    };
+    state.expected_workers(clock::now()).map(AsRef::as_ref).filter(may_return)
+}
+
+fn job_types<'a>(state: &'a State, heartbeats: &Heartbeats, workers: Vec<&'a Worker>) -> JobTypes<'a> {
+    let (offline, present) = workers.into_iter().partition(|worker| worker.verdict == Liveness::Offline);
+    let (job_types, omitted) = types_of(state, heartbeats, present);
+    JobTypes {
+        job_types,
+        offline_job_types: types_of(state, heartbeats, offline).0,
+        worker_ids: None,
+        omitted,
+        applied_index: state.applied(),
+        feature_level: state.level(),
+        closed: state.access().is_closed(),
+        max_file_bytes: state.files().quotas().file_bytes,
+    }
+}
+
+/// Also returns the number of types that are left out.
+fn types_of<'a>(state: &State, heartbeats: &Heartbeats, workers: Vec<&'a Worker>) -> (Vec<JobType<'a>>, usize) {
     let mut types = BTreeMap::new();
-    for worker in state.workers() {
+    for worker in workers {
         count_worker(state, worker, heartbeats.get(worker.id).as_ref(), &mut types);
     }
     let mut tallies: Vec<Tally<'_>> = types.into_values().collect();
@@ -101,14 +162,7 @@ fn job_types<'a>(state: &'a State, heartbeats: &Heartbeats) -> JobTypes<'a> {
         job_types.push(JobType { offers, ..tally.job_type });
     }
     job_types.sort_by_key(|job_type| job_type.r#type);
-    JobTypes {
-        job_types,
-        omitted,
-        applied_index: state.applied(),
-        feature_level: state.level(),
-        closed: state.access().is_closed(),
-        max_file_bytes: state.files().quotas().file_bytes,
-    }
+    (job_types, omitted)
 }
 
 fn count_worker<'a>(
@@ -117,11 +171,7 @@ fn count_worker<'a>(
     heard: Option<&LastHeartbeat>,
     types: &mut BTreeMap<&'a str, Tally<'a>>,
 ) {
-    let worker_state = state.worker_state(worker);
-    if matches!(worker_state, WorkerState::Offline | WorkerState::Banned) {
-        return;
-    }
-    let takes_jobs = matches!(worker_state, WorkerState::Online | WorkerState::Busy);
+    let takes_jobs = matches!(state.worker_state(worker), WorkerState::Online | WorkerState::Busy);
     let has = &worker.capabilities;
     let terms = heard.and_then(|heard| heard.terms.as_deref());
     let age_secs = heard.map_or(0, |heard| u32::try_from(heard.instant.elapsed().as_secs()).unwrap_or(u32::MAX));
@@ -131,7 +181,8 @@ fn count_worker<'a>(
         let is_ready = takes_jobs && heard.is_none_or(|heard| heard.unavailable.iter().all(|it| it.kind != *kind));
         let tally = types.entry(kind).or_default();
         tally.job_type.add(has, kind, of_type);
-        tally.offers.add(offer.for_type(has, kind, of_type, is_ready), Credibility::of(worker));
+        let free = FreeRoom::of(state, worker).filter(|_| is_ready);
+        tally.offers.add(offer.for_type(has, kind, of_type, is_ready), Credibility::of(worker), free);
         tally.has_trusted_worker |= worker.standing.is_trusted;
         if is_ready {
             tally.job_type.ready_workers += 1;

@@ -39,6 +39,7 @@ import {
 import { causesCard, pipelineCard } from "./pipeline.js";
 import { runCard, runFiles } from "./run.js";
 import { plainText } from "./terminal.js";
+import { utilizationCard } from "./utilization.js";
 
 /**
  * @param {Context} context
@@ -57,6 +58,7 @@ export function jobPage({ id, query, draw }) {
       get("/jobs/{id}/status", { id }),
       optional(get("/jobs/{id}/pipeline", { id })).then(orNull),
     ]);
+    const used = job.resources && orNull(await optional(get("/jobs/{id}/utilization", { id })));
     noteWorkerNames(why);
     page.title = job.name ?? page.title;
     const output = (files ??= job.run ? runFiles(id, draw) : jobOutput(id, draw));
@@ -92,6 +94,7 @@ export function jobPage({ id, query, draw }) {
           {},
           job.run && log.view(job, why.attempts),
           output.view(job),
+          used && utilizationCard(job, used.points),
           pipelineCard(id, pipeline),
           timeline(job, why),
           !job.run && log.view(job, why.attempts),

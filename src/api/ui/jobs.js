@@ -114,6 +114,7 @@ export const JOB_COLUMNS = [
   { name: "State", cell: jobState },
   { name: "Details", kind: "text", cell: commandAndReason },
   { name: "Client", kind: "extra", cell: (job) => h("span.clip", {}, foreign(job.client ?? job.client_address)) },
+  { name: "GPUs", kind: "number.extra", cell: (job) => job.resources?.gpus || null },
   { name: "Worker", kind: "extra", cell: (job) => namedLink(job.worker_id, job.worker_name, "workers") },
   {
     name: "Owed",

@@ -2,7 +2,7 @@
 
 import { can, get } from "./api.js";
 import { h } from "./dom.js";
-import { several } from "./format.js";
+import { bytes, several } from "./format.js";
 import { address, bar, card, foreign, heading, link, namedLink, note, state, table } from "./parts.js";
 
 /** @param {{gpus?: Maybe<number>, cpus?: Maybe<number>}} parts those without a value are left out */
@@ -14,10 +14,14 @@ const inWords = ({ gpus, cpus }) =>
 /** @param {Api["Resources"]} resources */
 const amounts = ({ gpus, cpus }) => inWords({ gpus: gpus || null, cpus: cpus || null });
 
+/** @param {Api["ClientShare"]} share */
+const gpuLoad = ({ gpu_percent, idle_gpus }) =>
+  gpu_percent != null && `${gpu_percent}%${idle_gpus ? ` (${idle_gpus} idle)` : ""}`;
+
 /** @type {Column<Api["WorkerUsage"]>[]} */
 const WORKERS = [
   { name: "Worker", cell: (worker) => namedLink(worker.id, worker.name, "workers") },
-  { name: "State", cell: (worker) => state(worker.state) },
+  { name: "State", cell: (worker) => [state(worker.state), worker.owners_gpus > 0 && ` owner uses ${several(worker.owners_gpus, "GPU")}`] },
   {
     name: "Held GPUs",
     cell: ({ usage: { held, total } }) => total.gpus > 0 && bar(held.gpus, total.gpus, `${held.gpus} of ${total.gpus}`),
@@ -25,12 +29,14 @@ const WORKERS = [
   { name: "Free GPUs", kind: "number", cell: ({ usage }) => usage.total.gpus > 0 && usage.free.gpus },
   { name: "Free CPUs", kind: "number.extra", cell: ({ usage }) => usage.free.cpus },
   { name: "GPU model", kind: "extra", cell: (worker) => h("span.clip", {}, foreign(worker.gpu_model)) },
+  { name: "GPU memory", kind: "number.extra", cell: ({ gpu_memory_mb: mb }) => mb > 0 && bytes(mb * 2 ** 20) },
 ];
 
 /** @type {Column<Api["ClientShare"]>[]} */
 const CLIENTS = [
   { name: "Client", cell: ({ client }) => h("span.clip", {}, foreign(client) ?? "Jobs without a token") },
   { name: "GPUs", kind: "number", cell: ({ held }) => held.gpus },
+  { name: "GPUs busy", kind: "number", cell: gpuLoad },
   { name: "CPUs", kind: "number", cell: ({ held }) => held.cpus },
   { name: "Preemptible", kind: "extra", cell: ({ preemptible }) => amounts(preemptible) },
   { name: "Limit", kind: "text", cell: ({ limit }) => inWords(limit) || "none" },
@@ -59,6 +65,7 @@ function summary({ cluster: { total, held, free }, own }) {
         {},
         `You hold ${amounts(own.held) || "nothing"}${preemptible && ` (${preemptible} preemptible)`}, `,
         limit ? `and your limit is ${limit}.` : "and you have no limit.",
+        gpuLoad(own) && ` The load of your GPUs is ${gpuLoad(own)}.`,
       ),
   );
 }

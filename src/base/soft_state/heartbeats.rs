@@ -20,6 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tracing::warn;
 
 use super::progress::{self, Progress};
+use super::utilization::{self, Histories, Point, Utilization};
 use super::{ProcessHistory, UnavailableType, terms};
 use crate::wire;
 use crate::wire::proto::mesh::v1 as proto;
@@ -74,6 +75,8 @@ pub struct LastHeartbeat {
     pub running: Vec<(JobId, u32)>,
     /// The progress that attempts reported.
     pub progress: Arc<BTreeMap<(JobId, u32), Progress>>,
+    /// [`Heartbeats::record`] moves it into the histories.
+    pub utilization: Vec<((JobId, u32), Utilization)>,
     pub stopping: bool,
     /// Its owner lets it take no jobs now.
     pub paused: bool,
@@ -108,6 +111,7 @@ impl LastHeartbeat {
             load_permille: from.load_permille,
             room: from.room,
             rests: from.rests && running.is_empty(),
+            utilization: utilization::from_proto(from.utilization, &running),
             running,
             progress,
             stopping: from.stopping,
@@ -158,11 +162,12 @@ struct Inner {
     attended: Option<Instant>,
     /// Since when registered workers have been heard without interruption, and when the last one was heard.
     hearing: Option<(Instant, Instant)>,
+    histories: Histories,
 }
 
 impl Heartbeats {
     /// Stores a heartbeat. False if a newer one is stored, or there is no room. `registered`: the log has the worker.
-    pub fn record(&self, worker: WorkerId, heard: LastHeartbeat, registered: bool) -> bool {
+    pub fn record(&self, worker: WorkerId, mut heard: LastHeartbeat, registered: bool) -> bool {
         let mut inner = self.lock();
         let wanted = match inner.heard.get(&worker) {
             Some(last) if last.started == heard.started => last.seq < heard.seq,
@@ -174,6 +179,9 @@ impl Heartbeats {
         };
         if wanted {
             let now = heard.instant;
+            for (attempt, measured) in std::mem::take(&mut heard.utilization).into_iter().filter(|_| registered) {
+                inner.histories.record((worker, attempt), measured, heard.at, now);
+            }
             if registered && heard.running.is_empty() {
                 inner.active.remove(&worker);
             } else {
@@ -220,6 +228,16 @@ impl Heartbeats {
     /// The progress of an attempt, from the last heartbeat of its worker.
     pub fn progress(&self, worker: WorkerId, attempt: (JobId, u32)) -> Option<Progress> {
         self.lock().heard.get(&worker)?.progress.get(&attempt).cloned()
+    }
+
+    /// An attempt's current use of resources. `None` if its worker has not measured that recently.
+    pub fn utilization(&self, worker: WorkerId, attempt: (JobId, u32), now: Instant) -> Option<Utilization> {
+        self.lock().histories.current((worker, attempt), now)
+    }
+
+    /// An attempt's use of resources while this node has heard its worker.
+    pub fn utilization_history(&self, worker: WorkerId, attempt: (JobId, u32)) -> Vec<Point> {
+        self.lock().histories.points((worker, attempt))
     }
 
     /// The workers that report runs or are not registered, and were heard within `limit`.

@@ -48,6 +48,7 @@ pub struct Gauges {
     pub files: super::files::Gauges,
     pub balances: super::balances::Gauges,
     pub checks: super::checks::Gauges,
+    pub gpus: super::gpus::Gauges,
     pub kafka: Kafka,
     pub chain: Chain,
     /// `None`: no backups are scheduled.

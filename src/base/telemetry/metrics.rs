@@ -207,6 +207,7 @@ fn all(gauges: &Gauges) -> Vec<Metric> {
     metrics.extend(super::files::metrics(&gauges.files));
     metrics.extend(super::balances::metrics(&gauges.balances));
     metrics.extend(super::checks::metrics(&gauges.checks));
+    metrics.extend(super::gpus::metrics(&gauges.gpus));
     metrics.extend(kafka::metrics(&gauges.kafka));
     metrics.extend(chain::metrics(&gauges.chain));
     metrics.extend(gauges.backup.iter().flat_map(super::backup::metrics));

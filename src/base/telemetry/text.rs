@@ -76,10 +76,11 @@ mod tests {
     use prometheus_client::metrics::counter::Counter;
     use serde_json::Value as Json;
 
-    use super::super::database;
     use super::super::gauges::{Backup, Chain, Follower, Gauges, Kafka, KafkaPartition};
     use super::super::metrics;
     use super::super::topic_rates::{Topics, Traffic};
+    use super::super::{database, gpus};
+    use crate::soft_state::utilization::{GpuLoad, Utilization};
 
     const MANUAL: &str = include_str!("../../../docs/operations/monitoring.md");
     const REFERENCE: &str = include_str!("../../../docs/reference/metrics.md");
@@ -159,6 +160,8 @@ mod tests {
     /// Gauges with a value for every metric.
     fn talkative() -> Gauges {
         metrics::job_ran("noop", Duration::ZERO, Duration::ZERO);
+        let busy = Utilization { gpu_percent: Some(50), ..Utilization::default() };
+        let holders = vec![(vec![], GpuLoad::of(1, Some(busy)))];
         let partition = KafkaPartition { topic: "t".to_owned(), number: 0, next: Some(1), lag: Some(1) };
         Gauges {
             jobs: BTreeMap::from([("pending", 1)]),
@@ -170,6 +173,7 @@ mod tests {
                 alarms: BTreeMap::from([("down", false)]),
                 ..database::Gauges::default()
             }),
+            gpus: gpus::Gauges { workers: holders.clone(), clients: holders },
             staleness_ms: Some(1),
             token_expires_secs: Some(1),
             followers: vec![Follower { id: "a".to_owned(), lag: 1, behind: Duration::ZERO }],

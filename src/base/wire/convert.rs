@@ -6,8 +6,9 @@ use ciro_domain::jobs::job::Requirements;
 use ciro_domain::jobs::models::{ModelDetails, ModelTerms, Models};
 use ciro_domain::money::metering::HourlyPrices;
 use ciro_domain::money::model_tokens::TokenPrices;
+use ciro_domain::workers::gpus::OwnersGpus;
 use ciro_domain::workers::worker::{Capabilities, Location, Tee};
-use ciro_domain::{Digest, JobId, Price};
+use ciro_domain::{Digest, JobId, Price, Timestamp};
 
 use super::files::{accepted_from_proto, accepted_to_proto};
 use super::proto::job::v1 as proto;
@@ -102,6 +103,8 @@ pub fn capabilities_to_proto(from: &Capabilities) -> proto::Capabilities {
         model_terms: from.model_details().iter().flat_map(|it| &it.terms).map(model_terms_to_proto).collect(),
         has_responses: from.model_details().is_some_and(|it| it.has_responses),
         cuda_version: from.cuda_version().map(|version| version.to_string()).unwrap_or_default(),
+        owners_gpus: from.owners_gpus().map_or(0, |gpus| gpus.count),
+        owners_gpus_since_ms: from.owners_gpus().map_or(0, |gpus| gpus.since.0),
         client_code_types: from.client_code_types().to_vec(),
         name: from.name().unwrap_or_default().to_owned(),
         hourly_prices: from.hourly_prices().map(hourly_to_proto),
@@ -157,7 +160,9 @@ pub fn capabilities_from_proto(from: proto::Capabilities) -> Result<Capabilities
     let terms = terms.ok_or("a price for tokens is too large")?;
     let details = ModelDetails { has_responses: from.has_responses, terms }.into_extension();
     let models = Models { names: from.models, types: from.http_types }.into_extension();
-    let extensions = [features, accepted, waiting, name, hourly, models, details, code, cuda];
+    let of_owner = OwnersGpus { count: from.owners_gpus, since: Timestamp(from.owners_gpus_since_ms) };
+    let of_owner = (of_owner.count > 0).then_some(WorkerExtension::OwnersGpus(of_owner));
+    let extensions = [features, accepted, waiting, name, hourly, models, details, code, cuda, of_owner];
     Ok(Capabilities {
         cpu_cores: from.cpu_cores,
         ram_mb: from.ram_mb,

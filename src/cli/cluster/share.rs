@@ -118,7 +118,7 @@ fn show_all(shares: &SharesBody) -> Result<(), Failure> {
     output::line("")?;
     show_limit(None, &shares.default_limit)?;
     show_visibility(shares.public)?;
-    let headings = ["worker", "state", "GPUs", "held", "free", "free CPUs", "GPU model"];
+    let headings = ["worker", "state", "GPUs", "held", "free", "free CPUs", "GPU model", "used by owner"];
     table("Workers", &headings, &shares.workers, worker)?;
     say_omitted(shares.workers_omitted, "worker");
     table("Queue", &["ahead", "job", "name", "client", "GPUs", "CPUs", "preemptible"], &shares.queue, place)?;
@@ -134,7 +134,7 @@ fn show_all(shares: &SharesBody) -> Result<(), Failure> {
 pub fn show_holdings(shares: &SharesBody) -> Result<(), Failure> {
     let own = shares.own.as_ref().map(own_share).unwrap_or_default();
     output::paragraph(format!("{} {own}", usage(&shares.cluster)).trim_end())?;
-    table("Clients", &["client", "GPUs", "CPUs", "preemptible", "limit"], &shares.clients, client)?;
+    table("Clients", &["client", "GPUs", "CPUs", "preemptible", "limit", "GPUs busy"], &shares.clients, client)?;
     say_omitted(shares.clients_omitted, "client");
     Ok(())
 }
@@ -154,7 +154,8 @@ fn own_share(own: &ClientBody) -> String {
     let held = amounts(&own.held).unwrap_or_else(|| "nothing".to_owned());
     let preemptible = amounts(&own.preemptible).map(|part| format!(" ({part} preemptible)")).unwrap_or_default();
     let limit = limit(&own.limit).map_or_else(|| "you have no limit".to_owned(), |it| format!("your limit is {it}"));
-    format!("You hold {held}{preemptible}, and {limit}.")
+    let busy = load(own).map(|load| format!(" The load of your GPUs is {load}.")).unwrap_or_default();
+    format!("You hold {held}{preemptible}, and {limit}.{busy}")
 }
 
 /// Such as `4 GPUs and 1 CPU`.
@@ -179,13 +180,29 @@ fn client(share: &ClientBody) -> Vec<String> {
         share.held.cpus.to_string(),
         or_dash(amounts(&share.preemptible).as_deref()),
         limit(&share.limit).map_or_else(|| "none".to_owned(), |limit| limit + source),
+        or_dash(load(share).as_deref()),
     ]
 }
 
-fn worker(MachineBody { id, name, state, gpu_model, usage }: &MachineBody) -> Vec<String> {
+/// Such as `40% (1 idle)`.
+fn load(share: &ClientBody) -> Option<String> {
+    let percent = share.gpu_percent?;
+    Some(if share.idle_gpus > 0 { format!("{percent}% ({} idle)", share.idle_gpus) } else { format!("{percent}%") })
+}
+
+fn worker(MachineBody { id, name, state, gpu_model, usage, owners_gpus, .. }: &MachineBody) -> Vec<String> {
     let name = printable(name.as_ref().unwrap_or(&short_ids(id)));
     let [total, held, free] = [&usage.total, &usage.held, &usage.free].map(|part| part.gpus.to_string());
-    vec![name, printable(state), total, held, free, usage.free.cpus.to_string(), printable(gpu_model)]
+    vec![
+        name,
+        printable(state),
+        total,
+        held,
+        free,
+        usage.free.cpus.to_string(),
+        printable(gpu_model),
+        owners_gpus.to_string(),
+    ]
 }
 
 fn place(PlaceBody { job_id, name, client, needs, preemptible, ahead }: &PlaceBody) -> Vec<String> {

@@ -79,23 +79,31 @@ fn title(kind: &str, id: &str, name: &Option<String>, current: &str) -> Result<(
 }
 
 pub fn jobs(jobs: &[Job]) -> Result<(), Failure> {
-    let has_several_clients = jobs.iter().any(|job| job.client != jobs[0].client);
+    let shows_clients = jobs.iter().any(|job| job.client != jobs[0].client || gpus_of_job(job).is_some());
     let row = |job: &Job| {
         let of_check = job.check_reason.as_deref().map(|reason| format!("its check: {}", words(reason)));
         let why = of_check.or(job.reason.as_deref().map(words)).or(failure(job).map(last_words));
         [
             Some(short_id(&job.id)),
             maybe(&job.name),
-            maybe(&job.client).filter(|_| has_several_clients),
+            maybe(&job.client).filter(|_| shows_clients),
             text(job.state.as_str()),
             why.or_else(|| raised_calls(job)),
             text(&job.r#type),
+            gpus_of_job(job),
             age(&job.submitted_at),
             bill::billed(job).map(|owed| amounts::show(owed, &std::io::stdout())),
             maybe(&job.worker_name).or(job.worker_id.as_deref().map(short_id)),
         ]
     };
-    table(["id", "name", "client", "state", "reason", "type", "age", "owed", "worker"], jobs.iter().map(row))
+    table(["id", "name", "client", "state", "reason", "type", "GPUs", "age", "owed", "worker"], jobs.iter().map(row))
+}
+
+/// Such as `2 (85% busy)`.
+fn gpus_of_job(job: &JobBody) -> Option<String> {
+    let count = job.resources.as_ref().map(|reserved| reserved.gpus).filter(|count| *count > 0)?;
+    let percent = job.utilization.as_ref().and_then(|used| used.gpu_percent);
+    Some(percent.map_or_else(|| count.to_string(), |percent| format!("{count} ({percent}% busy)")))
 }
 
 fn failure(job: &JobBody) -> Option<&ErrorBody> {

@@ -52,6 +52,7 @@ pub(super) fn with_earlier_terms(flags: &Setup, config: &Path) -> Setup {
     keep(&mut flags.gpus, !capabilities.use_gpus, "0".to_owned());
     keep(&mut flags.gpus, capabilities.gpu_count > 0, capabilities.gpu_count.to_string());
     keep(&mut flags.disk, limits.disk_mb > 0, format!("{} MiB", limits.disk_mb));
+    keep(&mut flags.longest_run, true, format!("{}s", limits.max_run_secs));
     let prices = [
         (&mut flags.per_gpu_hour, price.per_gpu_hour.0),
         (&mut flags.per_cpu_hour, price.per_cpu_hour.0),

@@ -9,6 +9,7 @@ use ciro_base::files;
 use ciro_domain::Price;
 use ciro_domain::access::{TicketRefusal, WorkerInvitation};
 use ciro_domain::basics::plural::counted;
+use ciro_domain::jobs::job::TIMEOUT_MAX_SECS;
 use ciro_mesh::Identity;
 use ciro_worker::Settings;
 use ciro_worker::cluster::moving::LEARNED_FILE;
@@ -125,6 +126,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     ask_downloads(&mut interview, flags)?;
     ollama::ask(&mut interview, flags, &market, skips_money, &runtime)?;
     job_types::ask_ssh(&mut interview, flags)?;
+    ask_longest_run(&mut interview, flags, purpose)?;
     let settings = interview.draft.check().map_err(Failure::usage)?;
     if purpose != Purpose::Setup && flags.run.is_none() && !runs_client_code {
         say(NO_RUNS);
@@ -425,6 +427,20 @@ fn ask_downloads(interview: &mut Interview, flags: &Setup) -> Result<(), Failure
     })
 }
 
+/// `setup` takes only the option, because scripts pipe its answers in order.
+fn ask_longest_run(interview: &mut Interview, flags: &Setup, purpose: Purpose) -> Result<(), Failure> {
+    if purpose == Purpose::Setup && flags.longest_run.is_none() {
+        return Ok(());
+    }
+    let question = "Longest run to accept, such as 12h";
+    interview.ask(question, ("--longest-run", &flags.longest_run), "7d", |draft, answer| {
+        let secs = ciro_base::text_input::parse_duration(answer, 1_000).and_then(|secs| u32::try_from(secs).ok());
+        let secs = secs.filter(|secs| (1..=TIMEOUT_MAX_SECS).contains(secs));
+        draft.set("limits", "max_run_secs", secs.ok_or("expected a duration with its unit, such as 12h, up to 7d")?);
+        Ok(())
+    })
+}
+
 /// Writes the files of a worker of this account. Returns the path of its unit.
 pub(super) fn write(answers: &Answers) -> Result<PathBuf, Failure> {
     let Answers { config, engine, text, .. } = answers;
@@ -447,6 +463,7 @@ pub(super) fn write(answers: &Answers) -> Result<PathBuf, Failure> {
 fn summary(Answers { settings, config, .. }: &Answers) -> Result<(), Failure> {
     output::line(&format!("\nThe configuration is {}. Prices: {}.", config.display(), settings.price_list.describe()))?;
     output::line(&format!("Hours: {}.", settings.owner.hours.describe()))?;
+    output::line(&format!("Longest run: {}.", output::duration(settings.file.limits.max_run_secs.into())))?;
     output::line(&format!(
         "Disk: {} MiB, which the files of jobs (inputs.cache_bytes) and their results and checkpoints \
          (outputs.store_bytes) share.",

@@ -372,7 +372,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::ModelLimits(limits) => (1..=crate::jobs::models::QUEUE_MAX_SECS).contains(&limits.queue_secs),
         JobExtension::MaxPriceFactor(permille) => *permille == 0 || FACTORS_PERMILLE.contains(permille),
         JobExtension::Model(request) => crate::jobs::models::is_name(&request.name),
-        JobExtension::SaveEverySecs(secs) => *secs > 0,
+        JobExtension::SaveEverySecs(secs) | JobExtension::IdleTimeoutSecs(secs) => *secs > 0,
         JobExtension::KeepWarmSecs(secs) => (1..=crate::jobs::keep_warm::SECS_MAX).contains(secs),
         JobExtension::SaveGraceSecs(secs) => (1..=crate::jobs::checkpoints::GRACE_MAX_SECS).contains(secs),
         JobExtension::ResumeFrom(_)
@@ -425,6 +425,7 @@ fn capabilities(capabilities: &Capabilities) -> CheckResult {
     extensions(&capabilities.extensions, |extension| match extension {
         WorkerExtension::Name(name) => ensure(is_worker_name(name), || "the name is not valid".to_owned()),
         WorkerExtension::HourlyPrices(_) | WorkerExtension::CudaVersion(_) => Ok(()),
+        WorkerExtension::OwnersGpus(gpus) => range("owners_gpus", gpus.count.into(), 1, 1_024),
         WorkerExtension::Models(models) => ensure(models.are_valid(), || "the models are not valid".to_owned()),
         WorkerExtension::ModelDetails(it) => {
             range("models", it.terms.len() as u64, 0, crate::jobs::models::MODELS_MAX as u64)

@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use self::Origin::{Apply, Client, Node};
 use super::container::{Container, ImageOptions};
 use super::dependencies::{EndedParent, OutputsOf, ParentOutput};
 use super::resources::Resources;
@@ -182,6 +183,8 @@ pub enum JobExtension {
     MayBeMetered,
     /// The newest award of such a job has made it metered.
     MeteredByAward,
+    /// See [`JobSpec::idle_timeout_secs`](crate::JobSpec::idle_timeout_secs).
+    IdleTimeoutSecs(u32),
 }
 
 /// Who adds an extension to a job.
@@ -196,7 +199,6 @@ pub enum Origin {
 impl JobExtension {
     /// The field of a submission that it belongs to, the feature level that added it, and who adds it.
     fn declaration(&self) -> (&'static str, u32, Origin) {
-        use Origin::{Apply, Client, Node};
         match self {
             Self::Name(_) => ("name", EXTENSIONS, Client),
             Self::DisconnectGraceSecs(_) => ("disconnect_grace_secs", EXTENSIONS, Client),
@@ -265,6 +267,7 @@ impl JobExtension {
             Self::Sandbox(_) => ("sandbox", LEVEL_9, Client),
             Self::MayBeMetered => ("metered", LEVEL_9, Node),
             Self::MeteredByAward => ("metered", LEVEL_9, Apply),
+            Self::IdleTimeoutSecs(_) => ("idle_timeout_secs", LEVEL_9, Client),
         }
     }
 
@@ -315,7 +318,7 @@ impl JobExtension {
             Self::KeepWarmSecs(_) | Self::CallsNotes(_) | Self::MapSize(_) | Self::FailedParents(_) => 0,
             Self::SaveNotes(notes) => notes.text_bytes(),
             Self::Run(labels) => labels.project.len() + labels.command.len(),
-            Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) | Self::Preemptible => 0,
+            Self::NotResumable | Self::Unsaved(_) | Self::Ssh(_) | Self::Preemptible | Self::IdleTimeoutSecs(_) => 0,
             Self::LastSaves(all) => all.iter().map(LastSave::client_bytes).sum(),
             Self::ConfirmsFetch | Self::FilesReleased(_) | Self::MayBeMetered | Self::MeteredByAward => 0,
             Self::Sandbox(needs) => needs.directories.iter().map(text).sum(),
@@ -347,6 +350,7 @@ pub enum WorkerExtension {
     /// The job types that run clients' own code on the worker's system, and so take only jobs of known clients.
     RunsClientCode(Vec<String>),
     CudaVersion(Version),
+    OwnersGpus(crate::workers::gpus::OwnersGpus),
 }
 
 impl Extension for WorkerExtension {
@@ -356,6 +360,7 @@ impl Extension for WorkerExtension {
             Self::Name(_) | Self::HourlyPrices(_) | Self::Models(_) => MARKET,
             Self::ModelDetails(_) => BILLS,
             Self::RunsClientCode(_) | Self::CudaVersion(_) => LEVEL_6,
+            Self::OwnersGpus(_) => LEVEL_9,
         }
     }
 }

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::extension::find_extension;
 use super::job::JobSpec;
+use crate::workers::gpus::UTILIZATION_FEATURE;
 use crate::workers::matching::Requirement;
 use crate::workers::worker::Capabilities;
 
@@ -116,8 +117,9 @@ impl JobSpec {
     }
 
     /// The room that must be free for an award. A limit on the load needs further slots. A job that requires a card
-    /// without reserving it needs one that no other job has reserved.
-    pub fn room_needed(&self, worker: &Capabilities) -> Room {
+    /// without reserving it needs one that no other job has reserved. A job without a GPU must leave the
+    /// [reserve](crate::workers::gpus) of the `free_gpus`.
+    pub fn room_needed(&self, worker: &Capabilities, free_gpus: u32) -> Room {
         let (mut room, slots) = (self.room_taken(), u64::from(worker.max_parallel_jobs));
         if let load @ 1.. = u64::from(self.requirements.max_worker_load_permille) {
             let busy_max = ((load + 1) * slots).saturating_sub(1) / 1_000;
@@ -126,7 +128,7 @@ impl JobSpec {
         if self.requirements.min_gpu_memory_mb > 0 && self.resources().is_none() {
             room.resources.gpus = worker.gpu_count.min(1);
         }
-        room
+        room.plus(self.reserve_to_leave(worker, free_gpus))
     }
 
     /// Whether a worker with a free slot may still lack room for this job.
@@ -153,6 +155,8 @@ impl Capabilities {
             return Some((Requirement::Resources, wanted.to_string(), "a version that reserves nothing".to_owned()));
         } else if !self.resources().covers(wanted) {
             return Some((Requirement::Resources, wanted.to_string(), self.resources().to_string()));
+        } else if spec.idle_timeout_secs().is_some() && !self.has_feature(UTILIZATION_FEATURE) {
+            return Some((Requirement::Resources, "measured GPUs".to_owned(), "an older version".to_owned()));
         }
         let model = spec.gpu_model().filter(|model| !is_gpu_model(&self.gpu_model, model));
         model

@@ -35,6 +35,7 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::Env([(name.clone(), String::new())].into())],
         vec![E::SecretNames([name.clone()].into()), E::SecretsFile(FILE)],
         vec![resources.clone()],
+        vec![resources.clone(), E::IdleTimeoutSecs(1)],
         vec![resources.clone(), E::GpuModel(name.as_str().into())],
         vec![
             resources.clone(),

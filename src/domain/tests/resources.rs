@@ -125,7 +125,7 @@ fn a_limit_on_the_load_needs_the_slots_that_keep_the_load_below_it() {
     for (slots, load) in (1..=9).flat_map(|slots| [1, 200, 333, 500, 999, 1_000].map(|load| (slots, load))) {
         let requirements = Requirements { max_worker_load_permille: load, ..Requirements::default() }.into();
         let worker = Capabilities { max_parallel_jobs: slots, ..Capabilities::default() };
-        let needed = JobSpec { requirements, ..fixtures::spec() }.room_needed(&worker).slots;
+        let needed = JobSpec { requirements, ..fixtures::spec() }.room_needed(&worker, 0).slots;
         assert!((0..slots).all(|busy| (busy * 1_000 / slots <= load) == (slots - busy >= needed)), "{slots} {load}");
     }
 }

@@ -3,8 +3,8 @@
 //! One function, [`walk`], has all conditions. [`misfits`] lists each unmet one with the wanted and the offered value.
 //! [`fits`] stops at the first and formats no text, which is faster for many jobs and workers.
 //!
-//! To win a job, a worker must also accept the way in which the job pays, and be able to give its image a GPU
-//! ([`obstacles`], [`may_win`]). Only the auction checks this, so nodes of earlier releases accept the same awards.
+//! To win a job, a worker must also accept the way in which the job pays, be able to give its image a GPU, and have
+//! room beside its [reserve](super::gpus) ([`obstacles`], [`may_win`]). Only the auction checks this, so nodes of earlier releases accept the same awards.
 //!
 //! Capabilities are declared at registration. The current load ([`CurrentLoad`]) comes from a bid or a measurement;
 //! without it only the capabilities are checked.
@@ -197,6 +197,12 @@ fn auction_obstacle(spec: &JobSpec, worker: &Worker) -> Option<(Requirement, &'s
         Some((Requirement::Check, "a worker that takes checked jobs", "limits.refuse_checked"))
     } else if spec.container().and(spec.resources()).is_some_and(|it| it.gpus > 0) && has.has_feature(NO_IMAGE_GPUS) {
         Some((Requirement::Resources, "GPUs in a container", "an engine that cannot use them"))
+    } else if spec.exceeds_room_beside_reserve(has) {
+        Some((
+            Requirement::Resources,
+            "its CPUs and memory without a GPU",
+            "less, since it keeps a reserve for its GPUs",
+        ))
     } else {
         None
     }
@@ -238,6 +244,7 @@ pub fn class(spec: &JobSpec) -> Class {
     bytes.extend(spec.is_run().then_some(b'R'));
     bytes.extend(spec.requires_ssh().then_some(b'S'));
     bytes.extend(spec.is_preemptible().then_some(b'P'));
+    bytes.extend(spec.idle_timeout_secs().map(|_| b'I'));
     bytes.extend(spec.shared().first().map(|_| b's'));
     bytes.extend(spec.shared_schemes().into_iter().flat_map(|scheme| scheme.bytes().chain(*b":")));
     bytes.extend(spec.image_options().map(|_| b'i'));

@@ -14,6 +14,9 @@ use crate::trust::Standing;
 pub const REPUTATION_START: u32 = 500;
 pub const REPUTATION_MAX: u32 = 1_000;
 
+/// How long an offline worker is expected back: 14 days.
+const EXPECTED_FOR_MS: u64 = 14 * 86_400_000;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct Capabilities {
@@ -131,6 +134,13 @@ pub struct Worker {
     pub lost: u64,
     #[serde(skip)]
     pub standing: Standing,
+}
+
+impl Worker {
+    /// Whether waiting jobs may count on the worker: it is not offline, or only since a short time.
+    pub(crate) fn is_expected(&self, now: Timestamp) -> bool {
+        self.verdict != Liveness::Offline || now.since(self.verdict_at) < EXPECTED_FOR_MS
+    }
 }
 
 pub fn is_worker_name(text: &str) -> bool {

@@ -166,7 +166,8 @@ impl Preemptions {
     pub(super) fn keep_room(&self, fleet: &mut Fleet, at: Timestamp) {
         for (worker, it) in &self.by_worker {
             let Some(free) = fleet.free.get_mut(worker) else { continue };
-            let spare = free.free().plus(it.room()).minus(it.job.spec.room_needed(&free.worker.capabilities));
+            let room = free.free().plus(it.room());
+            let spare = room.minus(it.job.spec.room_needed(&free.worker.capabilities, room.resources.gpus));
             free.set_aside = Some(SetAside::kept_for(it.job.id, spare, at));
         }
     }

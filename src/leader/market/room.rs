@@ -28,6 +28,8 @@ pub(crate) struct SetAside {
     pub until: Timestamp,
     /// The room that is left beside it then.
     spare: Room,
+    /// The part of `spare` that is only for jobs with a GPU.
+    reserve: Room,
 }
 
 /// The jobs that may take the room that is set aside. They compete for it by their order.
@@ -75,7 +77,10 @@ impl FreeWorker {
 
     /// Whether the job fits into the free room, whether that is set aside or not.
     pub fn fits_now(&self, job: &Job) -> bool {
-        self.free().covers(job.spec.room_needed(&self.worker.capabilities))
+        // A worker offers waiting slots while its jobs are short. Those block no GPU, and need all slots to be fast.
+        let is_short = self.waiting_slots > 0 && !job.spec.needs_more_than_a_slot();
+        let free_gpus = if is_short { 0 } else { self.resources.gpus };
+        self.free().covers(job.spec.room_needed(&self.worker.capabilities, free_gpus))
     }
 
     pub fn has_room_for(&self, job: &Job, at: Timestamp) -> bool {
@@ -113,19 +118,22 @@ impl FreeWorker {
         let end = |job: &Job| Some(latest_end(job, job.run_of(self.worker.id)?.award.assigned_at));
         let mut ends: Vec<_> = held.filter_map(|job| Some((end(job)?, job.spec.room_taken()))).collect();
         ends.sort_by_key(|(end, _)| *end);
-        let (needed, mut until, mut room) = (waiting.spec.room_needed(&self.worker.capabilities), at, self.free());
+        let has = &self.worker.capabilities;
+        let (mut until, mut room) = (at, self.free());
         for (end, freed) in ends {
-            if room.covers(needed) {
+            if room.covers(waiting.spec.room_needed(has, room.resources.gpus)) {
                 break;
             }
             (until, room) = (end, room.plus(freed));
         }
+        let needed = waiting.spec.room_needed(has, 0);
+        let reserve = waiting.spec.reserve_to_leave(has, room.resources.gpus);
         let takers = match needed.resources.gpus {
             1 if self.fits_now(waiting) => Takers::AllForGpus,
             0 | 1 => Takers::Class(class(&waiting.spec)),
             _ => Takers::ClassOf(class(&waiting.spec), waiting.source),
         };
-        SetAside { takers, until, spare: room.minus(needed) }
+        SetAside { takers, until, spare: room.minus(needed), reserve }
     }
 }
 
@@ -143,11 +151,13 @@ impl Takers {
 impl SetAside {
     /// The terms during a preemption: other jobs get only the `spare` room.
     pub fn kept_for(job: JobId, spare: Room, at: Timestamp) -> Self {
-        Self { takers: Takers::Job(job), until: at, spare }
+        Self { takers: Takers::Job(job), until: at, spare, reserve: Room::default() }
     }
 
     fn spares(&self, job: &Job, at: Timestamp) -> bool {
-        self.spare.covers(self.taken_by(job, at))
+        let has_gpu = job.spec.claim().is_some_and(|claim| claim.gpus > 0);
+        let spare = if has_gpu { self.spare } else { self.spare.minus(self.reserve) };
+        spare.covers(self.taken_by(job, at))
     }
 
     /// The part of the spare room that a job takes if it starts `at`: none if it ends in time.

@@ -44,6 +44,8 @@ struct Plan {
     people: Vec<Habit>,
     limit: Limit,
     is_trusted: bool,
+    /// Whether the machines keep room for their free GPUs.
+    has_reserves: bool,
     /// The mean times between two changes of the leader, and between two pauses of one owner.
     leader_every: Option<u64>,
     pause_every: Option<u64>,
@@ -64,7 +66,7 @@ struct Lab {
 impl Lab {
     fn new(seed: u64, plan: Plan) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let machines = Vec::from_iter(plan.machines.iter().map(|it| Machine::new(*it, plan.pause_every, &mut rng)));
+        let machines = Vec::from_iter(plan.machines.iter().map(|it| Machine::new(*it, &plan, &mut rng)));
         let people = Vec::from_iter(plan.people.iter().enumerate().map(|(n, it)| Person::new(n, *it, &mut rng)));
         let mut rounds = Rounds::new(machines.iter().filter(|_| plan.is_trusted).map(Machine::id));
         rounds.commit(machines.iter().map(Machine::registration).collect());

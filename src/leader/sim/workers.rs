@@ -197,6 +197,7 @@ impl World {
             room: hand.running_attempts.room(),
             running: hand.reported_attempts(),
             progress: Arc::default(),
+            utilization: vec![],
             stopping: false,
             paused: false,
             rests: false,

@@ -131,6 +131,7 @@ fn work_options(random: &mut Random) -> Value {
         "ssh": random.one_of([json!("allowed"), json!("required")]),
         "run": {"project": random.value("[a-zé /]{1,20}"), "command": random.value("[a-z \n]{1,20}")},
         "confirms_fetch": random.flag(),
+        "idle_timeout_secs": random.value(1..999),
         "sandbox": {"directories": [random.value("/[a-zé ]{1,9}")], "fresh_cache": random.flag()},
         "keep_warm_secs": random.value(1..999),
         "map": random.value("[a-zé /]{1,20}"),

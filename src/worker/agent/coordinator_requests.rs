@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ciro_base::telemetry::traces::Parent;
 use ciro_base::wire::proto::mesh::v1::coordinator_request::Body;
-use ciro_base::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Renewal, Stop};
+use ciro_base::wire::proto::mesh::v1::{Assignment, CoordinatorRequest, ItemReply, Payment, Renewal, Stop};
 use ciro_base::{clock, wire};
 use ciro_domain::files::{self, FileRef};
 use ciro_domain::jobs::models::{ModelPath, ModelRequest};
@@ -90,7 +90,9 @@ fn answer_to(agent: &mut Agent, assignment: Assignment) -> ItemReply {
 /// Checks an assignment and starts the attempt, unless it is already known.
 fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     let lease = Duration::from_millis(assignment.lease_ms.into());
-    let (resources, needs_gpu) = (assignment.resources.clone(), assignment.needs_gpu);
+    let resources = assignment.resources.clone();
+    let is_served = agent.settings.terms.get(&assignment.r#type).is_some_and(|terms| terms.is_served);
+    let needs_gpu = assignment.needs_gpu && !is_served;
     let wait = Duration::from_millis(assignment.wait_ms.into());
     let price = wire::price_from_bytes(&assignment.price).unwrap_or_default();
     let (payment, disk) = (assignment.payment.clone().unwrap_or_default(), assignment.disk.clone());
@@ -113,22 +115,7 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
         agent.parts.registration.send_replace(Registration::Unregistered);
         return Err(wire::NOT_READY);
     }
-    if !agent.parts.attempt_runner.executor.knows(&work.kind) {
-        return Err("unknown_type");
-    }
-    // The module was evicted after the bid. Other workers may have it, so this is not the job's failure.
-    if !agent.parts.attempt_runner.executor.has_module(&work) {
-        return Err("module_unknown");
-    }
-    if agent.is_closed() || agent.parts.attempt_runner.executor.why_not_ready(&work.kind).is_some() {
-        return Err(wire::NOT_READY);
-    }
-    if !crate::bids::bidder::takes_client(&agent.settings.capabilities, &work.kind, &payment) || !agent.offers(&wish) {
-        return Err(wire::NOT_READY);
-    }
-    if agent.takes_none() || agent.is_type_paused(&work.kind) {
-        return Err("no_room");
-    }
+    check_readiness(agent, &work, &payment, &wish)?;
     // Two jobs of one round may each have fitted alone.
     agent.disk_room.check(disk.as_ref()).map_err(|_| wire::NOT_READY)?;
     work.extras.grant =
@@ -163,6 +150,28 @@ fn take(agent: &mut Agent, assignment: Assignment) -> Result<(), &'static str> {
     Ok(())
 }
 
+/// Whether the worker can and may run this attempt now, apart from the resources that it needs.
+fn check_readiness(agent: &Agent, work: &Attempt, payment: &Payment, wish: &Wish) -> Result<(), &'static str> {
+    let executor = &agent.parts.attempt_runner.executor;
+    if !executor.knows(&work.kind) {
+        return Err("unknown_type");
+    }
+    // The module was evicted after the bid. Other workers may have it, so this is not the job's failure.
+    if !executor.has_module(work) {
+        return Err("module_unknown");
+    }
+    if agent.is_closed() || executor.why_not_ready(&work.kind).is_some() {
+        return Err(wire::NOT_READY);
+    }
+    if !crate::bids::bidder::takes_client(&agent.settings.capabilities, &work.kind, payment) || !agent.offers(wish) {
+        return Err(wire::NOT_READY);
+    }
+    if agent.takes_none() || agent.is_type_paused(&work.kind) {
+        return Err("no_room");
+    }
+    Ok(())
+}
+
 fn parse(assignment: Assignment) -> Option<Attempt> {
     let key: Key = wire::parse_attempt(assignment.attempt.as_ref())?;
     let input = assignment.input.unwrap_or_default();
@@ -190,6 +199,7 @@ fn parse(assignment: Assignment) -> Option<Attempt> {
         requested_save: (assignment.save_every_secs > 0).then(Default::default),
         checkpoint: assignment.checkpoint.as_ref().map_or(Some(None), |file| wire::file_from_proto(file).map(Some))?,
         save_grace: Duration::from_secs(assignment.save_grace_secs.into()),
+        idle_timeout: Some(Duration::from_secs(assignment.idle_timeout_secs.into())).filter(|it| !it.is_zero()),
         may_repeat: assignment.may_repeat,
         is_run: assignment.is_run,
         client: assignment.payment.as_ref().map(|payment| payment.client.clone()).unwrap_or_default(),

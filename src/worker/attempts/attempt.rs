@@ -28,6 +28,7 @@ use crate::files::inputs::{self, Inputs};
 use crate::files::job_logs::JobLogs;
 use crate::files::shared_files::SharedFiles;
 use crate::files::stored_files::StoredFiles;
+use crate::machine::gpu;
 use crate::programs::raised_calls;
 
 /// Longest failure detail in a report, in bytes. The end of the text is kept, after the exit code.
@@ -49,6 +50,7 @@ const ENGINE_POLL: Duration = Duration::from_millis(200);
 pub(crate) struct AttemptRunner {
     pub slots: Slots,
     pub executor: Executor,
+    pub gpus: Arc<gpu::Watcher>,
     pub inputs: Arc<Inputs>,
     pub stored_files: StoredFiles,
     pub shared_files: Arc<SharedFiles>,
@@ -233,9 +235,11 @@ impl AttemptRunner {
         let (began, outage_time) = (clock::instant(), Arc::clone(&work.extras.outage_time));
         let prepared = tokio::select! {
             biased;
-            prepared = unless_ended(self.prepare_within_room(&mut work), &mut stop) => prepared,
+            prepared = unless_ended(self.get_ready(&mut work), &mut stop) => prepared,
             never = outage_time.count(|| self.checkpoints.coordinators.is_cut_off()) => match never {},
         };
+        let may_use_gpus = prepared.is_ok() && self.executor.starts_programs(&work.kind);
+        let _claim = may_use_gpus.then(|| self.gpus.claim(work.extras.grant.cards.as_deref()));
         match prepared {
             Ok(()) if work.extras.save_every.is_some() => Box::pin(self.run_and_save(&work, stop, began)).await,
             Ok(()) => (self.executor.run(&work, stop).await, None),
@@ -269,6 +273,16 @@ impl AttemptRunner {
         };
         let store = self.checkpoints.store_all(work, backlog);
         tokio::join!(run, needless.run_until_cancelled(store)).0
+    }
+
+    /// The owner may have begun to use a GPU during the last job, or during the downloads.
+    async fn get_ready(&self, work: &mut Attempt) -> Result<(), Failure> {
+        self.prepare_within_room(work).await?;
+        let reserved = work.extras.grant.reserved_cards();
+        if reserved.is_empty() || !self.executor.starts_programs(&work.kind) || self.gpus.are_free(reserved).await {
+            return Ok(());
+        }
+        Err(Failure::retryable(wire::NOT_READY, "the job's GPU is not free"))
     }
 
     /// The files of kept processes give way to those of the job.

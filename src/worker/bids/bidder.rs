@@ -58,6 +58,8 @@ pub struct JobTypeTerms {
     pub max_input_bytes: u64,
     /// Whether the type needs a fetched input in memory, which limits it to [`LOADED_MAX`] bytes.
     pub loads_input: bool,
+    /// Whether a server answers the jobs.
+    pub is_served: bool,
     /// Longest timeout that the operator accepts.
     pub max_run_secs: u32,
     /// For types that run clients' modules: the cache of known modules.
@@ -261,7 +263,8 @@ fn check_runnable(job: &OpenJob, terms: &JobTypeTerms, capacity: &WorkerCapacity
     capacity.disk.check(job.disk.as_ref())?;
     require(job.requirements.as_ref().is_none_or(|wanted| meets(wanted, capacity)), Skip::Requirements)?;
     require(job.resources.as_ref().is_none_or(|asked| capacity.pool.could_hold(asked)), Skip::Requirements)?;
-    let needs_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
+    let requires_gpu = job.requirements.as_ref().is_some_and(|wanted| wanted.min_gpu_memory_mb > 0);
+    let needs_gpu = requires_gpu && !terms.is_served;
     require(capacity.pool.has_room(Wanted { resources: job.resources.as_ref(), needs_gpu }), Skip::Busy)
 }
 

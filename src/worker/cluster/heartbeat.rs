@@ -1,8 +1,10 @@
 //! Content and timing of heartbeats.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use ciro_base::soft_state::heartbeats::REST;
+use ciro_base::soft_state::utilization::{PER_HEARTBEAT_MAX, Utilization};
 use ciro_base::soft_state::{Progress, UnavailableType};
 use ciro_base::wire::proto::mesh::v1::{AttemptProgress, Heartbeat};
 use ciro_base::{clock, wire};
@@ -24,6 +26,7 @@ pub(crate) struct Status {
     /// Attempts that run or whose report is undelivered.
     pub running: Vec<Key>,
     pub progress: Vec<(Key, Progress)>,
+    pub utilization: BTreeMap<Key, Utilization>,
     pub stopping: bool,
     pub paused: bool,
     /// A job could not be started on this machine recently.
@@ -109,6 +112,7 @@ impl HeartbeatTimer {
         self.last = Some(now);
         self.due = now + self.period.mul_f64(rand::rng().random_range(0.9..=1.1));
         let usage = self.gauge.read(now);
+        let utilization = by_place(&status.utilization, &status.running);
         let running = status.running.into_iter().take(wire::RUNNING_MAX);
         Heartbeat {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -125,11 +129,21 @@ impl HeartbeatTimer {
             stopping: status.stopping,
             paused: status.paused,
             progress: fitting(&status.progress),
+            utilization,
             cannot_run: status.cannot_run,
             unavailable: UnavailableType::to_proto(status.unavailable),
             ..Heartbeat::default()
         }
     }
+}
+
+/// The measurements that fit into a heartbeat. Those of attempts with GPUs come first.
+fn by_place(all: &BTreeMap<Key, Utilization>, running: &[Key]) -> Vec<Utilization> {
+    let placed = (0..).zip(running).filter_map(|(place, key)| Some(Utilization { place, ..*all.get(key)? }));
+    let mut placed: Vec<Utilization> = placed.collect();
+    placed.sort_by_key(|it| it.gpu_percent.is_none());
+    placed.truncate(PER_HEARTBEAT_MAX);
+    placed
 }
 
 /// Progress of attempts, as much as fits into a heartbeat.
@@ -160,6 +174,7 @@ mod tests {
             room: 1,
             running: vec![],
             progress: vec![],
+            utilization: BTreeMap::new(),
             stopping: false,
             paused: false,
             cannot_run: false,
@@ -190,7 +205,10 @@ mod tests {
         let said = Progress::new(Some(1_000), &"x".repeat(1_000)).unwrap();
         let progress: Vec<_> = keys.iter().map(|key| (*key, said.clone())).collect();
         let unavailable = vec![UnavailableType { kind: "x".repeat(64), paused: true, detail: "y".repeat(1_000) }; 64];
-        let status = Status { running: keys, progress, unavailable, ..status() };
+        let large = 1 << 20;
+        let used = Utilization { number: large, millicpus: large, memory_mb: large, ..Default::default() };
+        let utilization = keys.iter().map(|key| (*key, Utilization { gpu_memory_mb: Some(large), ..used })).collect();
+        let status = Status { running: keys, progress, utilization, unavailable, ..status() };
         let beat = HeartbeatTimer::new(Duration::from_secs(1), Gauge::new("/".into())).beat(clock::instant(), status);
         assert!(beat.encoded_len() < 60 * 1024, "{}", beat.encoded_len());
         assert_eq!(beat.running.len(), wire::RUNNING_MAX);

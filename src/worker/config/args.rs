@@ -304,6 +304,9 @@ pub struct Setup {
     /// yes: let clients open a shell in their own jobs, for the types that run their code anyway; by default no
     #[arg(long, value_name = "yes|no")]
     pub ssh: Option<String>,
+    /// The longest run to accept, such as 12h; by default 7d with join, and 1d with setup
+    #[arg(long, value_name = "DURATION")]
+    pub longest_run: Option<String>,
     /// As root: configure and start the package's service, which has its own account, and try each job type
     #[arg(long)]
     pub service: bool,

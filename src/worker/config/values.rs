@@ -63,6 +63,7 @@ pub(super) fn model() -> Value {
     let mut file = File { jobs: BTreeMap::from([(ANY.to_owned(), job)]), ..File::default() };
     file.location = Location { latitude: Some(0.0), longitude: Some(0.0), ..file.location };
     (file.limits.max_output_bytes, file.inputs.max_bytes) = (number, number);
+    file.capabilities.yield_gpus = Some(true);
     file.price.by_type.insert(ANY.to_owned(), Amount::default());
     Value::try_from(file).unwrap_or_else(|_| Value::Table(Table::new()))
 }

@@ -57,6 +57,7 @@ use super::pipes::{self, PipeState, Watched};
 use super::process::{self, KILLED, asked_to_stop};
 use super::progress::ProgressBoard;
 use super::saver::{RunExit, Saver, is_own_exit};
+use super::utilization::Subject;
 use super::workspace::AttemptDir;
 use super::{Attempt, AttemptResult, Failure};
 use crate::attempts::running_attempts::Cause;
@@ -273,12 +274,13 @@ impl<'a> Run<'a> {
             let mut usage = Usage::before_start(&engine.settings, written(self.place)).await;
             usage.container_id = self.create(image, writable, usage.max_disk_bytes, copy.as_deref().ok()).await?;
             let attached = attached.insert(self.start().map_err(|error| start_failure(error.to_string()))?);
+            self.work.extras.meter.follow(self.work, Subject::container(&usage.container_id), &outputs(self.place).0);
             let mut freezer = pause::Freezer { engine, container_id: usage.container_id.clone() };
             let until_end = async {
                 tokio::select! {
                     end = attached.until_exit(self) => end,
                     failure = usage.until_exceeded() => RunEnd::Failed(failure),
-                    () = tokio::time::sleep(self.work.timeout) => RunEnd::TimedOut,
+                    () = self.work.until_timeout() => RunEnd::TimedOut,
                     cause = stopped => RunEnd::Stopped(cause),
                     never = door.open_on_demand() => never,
                 }

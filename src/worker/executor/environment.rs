@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
+use ciro_domain::jobs::resources::Resources;
+
 use super::{Attempt, orphans, progress};
 use crate::programs::enter;
 
@@ -11,8 +13,10 @@ pub(super) type Variables = BTreeMap<OsString, OsString>;
 
 /// Variables that the operator, the image and the client may replace.
 pub(super) fn defaults(work: &Attempt) -> impl Iterator<Item = (&'static str, String)> {
-    // Numeric libraries start a thread for each core of the machine, whatever the job may use.
-    let cores = work.extras.grant.resources.map(|reserved| reserved.millicpus.div_ceil(1_000));
+    // Numeric libraries start a thread for each core of the machine, whatever the job may use. A launcher such as torchrun
+    // starts a process for each GPU, and each of those reads the variable.
+    let per_process = |reserved: Resources| reserved.millicpus.div_ceil(1_000).div_ceil(reserved.gpus.max(1).into());
+    let cores = work.extras.grant.resources.map(per_process);
     let threads = cores.filter(|cores| *cores > 0).map(|cores| ("OMP_NUM_THREADS", cores.to_string()));
     [("PYTHONUNBUFFERED", "1".to_owned())].into_iter().chain(threads)
 }

@@ -51,6 +51,8 @@ pub struct Extras {
     pub container: Option<Container>,
     pub image_options: ImageOptions,
     pub grant: Grant,
+    pub meter: Arc<super::utilization::Meter>,
+    pub idle_timeout: Option<std::time::Duration>,
     /// The offered memory that no job had reserved when this one came. Kept processes may have it.
     pub unreserved_memory_mb: u64,
     pub keep_warm: Option<super::KeepWarm>,

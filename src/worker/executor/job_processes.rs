@@ -108,6 +108,14 @@ impl JobProcesses {
         self.live.clone()
     }
 
+    /// The live processes of the machine that belong to the attempt, with its guests. Blocks.
+    pub fn among(&mut self, all: &[Stat]) -> &[Stat] {
+        self.servers = self.entrance.as_ref().map_or(0, |entrance| entrance.servers());
+        let young = all.iter().filter(|it| it.started >= self.command.started).map(|it| (it.pid, *it)).collect();
+        self.live = self.members(&young, &[]);
+        &self.live
+    }
+
     /// The live processes that come from the command.
     pub async fn scan_without_guests(&mut self) -> Vec<Stat> {
         let mut live = self.scan().await;

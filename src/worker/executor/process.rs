@@ -25,6 +25,7 @@ use super::output::{Sink, Taken};
 use super::pipes::{self, PipeState, Watched};
 use super::program::{OUTPUTS, Program};
 use super::saver::{RunExit, Saver, is_own_exit};
+use super::utilization::Subject;
 use super::workspace::{AttemptDir, GroupNote};
 use super::{Attempt, AttemptResult, Failure, FailureScope, run_result};
 use crate::attempts::running_attempts::Cause;
@@ -64,7 +65,7 @@ pub(super) async fn run(
     stop: oneshot::Receiver<Cause>,
 ) -> AttemptResult {
     let program = &*program.within(&work.extras.share);
-    let (late, stopped) = (tokio::time::sleep(work.timeout), asked_to_stop(stop));
+    let (late, stopped) = (work.until_timeout(), asked_to_stop(stop));
     tokio::pin!(late, stopped);
     let laid_out = tokio::select! {
         laid_out = lay_out(program, work, place) => laid_out,
@@ -86,6 +87,7 @@ pub(super) async fn run(
             return AttemptResult::Failed(failure);
         }
     };
+    work.extras.meter.follow(work, Subject::Command(running.processes.clone().into()), &place.outputs().0);
     let (mut processes, note) = (running.processes.clone(), GroupNote::new(running.pid, place));
     let run = async {
         tokio::select! {
@@ -285,7 +287,11 @@ pub(super) fn incomplete(why: Incomplete) -> Failure {
 }
 
 pub(super) fn timed_out(work: &Attempt) -> Failure {
-    Failure::retryable("timeout", format!("after {} s\n{}", work.timeout.as_secs(), last_words(work)).trim_end())
+    let cause = match work.extras.idle_timeout.filter(|_| work.extras.meter.has_timed_out()) {
+        Some(limit) => format!("its GPUs were idle for {} s", limit.as_secs()),
+        None => format!("after {} s", work.timeout.as_secs()),
+    };
+    Failure::retryable("timeout", format!("{cause}\n{}", last_words(work)).trim_end())
 }
 
 /// The text that explains a failure, without secrets.

@@ -115,6 +115,13 @@ pub(super) fn pids() -> Vec<i32> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
+/// The memory of a process, with only its share of the pages that others have too. This takes about 10 ms for each GB.
+pub(super) fn proportional_memory_mb(pid: i32) -> Option<u64> {
+    let summary = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
+    let line = summary.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? >> 10)
+}
+
 /// The only child of a process that has just started it.
 pub(super) fn child_of(parent: i32) -> Option<i32> {
     let is_child = |pid: &i32| stat(*pid).is_some_and(|stat| stat.parent == parent);

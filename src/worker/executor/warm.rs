@@ -116,6 +116,9 @@ impl Job<'_> {
 
     async fn serve(&self, kept: &mut Kept, stopped: Pin<&mut impl Future<Output = Cause>>) -> (End, bool) {
         let (work, file) = (self.work, kept.progress_file());
+        if work.extras.grant.resources.is_some() {
+            work.extras.meter.follow(work, kept.host.subject(), &kept.place.outputs().0);
+        }
         // Removing the last job's progress follows no link, and the process cannot replace the directory.
         let _ = tokio::fs::remove_file(&file).await;
         tokio::select! {

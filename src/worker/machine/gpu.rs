@@ -1,35 +1,29 @@
 //! The NVIDIA cards that a worker offers: those that `nvidia-smi` lists, as far as the operator allows.
 //!
 //! Capabilities contain the number of cards, the model of the first, and the least memory and compute capability, so
-//! that a job fits on any of them. [`watch`] asks the tool again and again, so the worker offers only cards that are whole,
-//! working and free now.
+//! that a job fits on any of them. A [`Watcher`] asks the tool again and again, so the worker offers only cards that are
+//! whole, working and free now.
 
 mod answers;
 mod nvidia_smi;
+mod watcher;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use ciro_base::tasks::Tasks;
+use ciro_domain::Timestamp;
 use ciro_domain::basics::plural::counted;
 use ciro_domain::jobs::cuda::Version;
 use ciro_domain::jobs::extension::WorkerExtension;
+use ciro_domain::workers::gpus::OwnersGpus;
 use ciro_domain::workers::worker::Capabilities;
-use tokio::sync::watch::Sender;
 use tracing::{info, warn};
 
-use super::Gauge;
-pub(crate) use nvidia_smi::{cuda_version, detect, device_number, tool_path};
+pub(crate) use answers::Reading;
+pub(crate) use nvidia_smi::{Readings, cuda_version, detect, device_number, tool_path};
+pub(crate) use watcher::Watcher;
 
 /// The variable that limits a CUDA program to some cards.
 pub(crate) const VISIBLE_DEVICES: &str = "CUDA_VISIBLE_DEVICES";
-
-/// Interval of load measurements, and the longest pause after a failure of the tool.
-const WATCH_EVERY: Duration = Duration::from_secs(5);
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-
-/// Interval of checks whether a worker has ended its rest.
-const REST_CHECK: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Card {
@@ -63,11 +57,17 @@ pub struct Gpus {
     /// Whether a card is not offered while another program uses it, and those programs by their cards.
     pub yields: bool,
     pub in_use: BTreeMap<String, String>,
+    pub in_use_since: Timestamp,
     pub cuda: Option<Version>,
 }
 
 impl Gpus {
     pub fn offered(&self) -> Vec<Card> {
+        self.working().into_iter().filter(|card| !self.in_use.contains_key(&card.id)).collect()
+    }
+
+    /// The GPUs that are offered whenever their owner does not use them.
+    pub fn working(&self) -> Vec<Card> {
         let declared = &self.declared;
         let or = |given: &String, found| if given.is_empty() { found } else { given.clone() };
         let declare = |card: Card| Card {
@@ -76,8 +76,7 @@ impl Gpus {
             compute_capability: or(&declared.compute_capability, card.compute_capability),
             ..card
         };
-        let is_sold = |card: &Card| card.defect.is_none() && !self.in_use.contains_key(&card.id);
-        self.allowed().into_iter().filter(is_sold).map(declare).collect()
+        self.allowed().into_iter().filter(|card| card.defect.is_none()).map(declare).collect()
     }
 
     fn allowed(&self) -> Vec<Card> {
@@ -137,9 +136,12 @@ impl Gpus {
     }
 
     pub fn declare(&self, capabilities: &mut Capabilities) {
-        let cards = self.offered();
+        let cards = self.working();
         let first = cards.first().cloned().unwrap_or_default();
-        capabilities.gpu_count = u32::try_from(cards.len()).unwrap_or(u32::MAX);
+        let count = |cards: &[Card]| u32::try_from(cards.len()).unwrap_or(u32::MAX);
+        capabilities.gpu_count = count(&self.offered());
+        let of_owner = OwnersGpus { count: count(&cards) - capabilities.gpu_count, since: self.in_use_since };
+        capabilities.set_owners_gpus(Some(of_owner).filter(|gpus| gpus.count > 0));
         capabilities.gpu_memory_mb = cards.iter().map(|card| card.memory_mb).min().unwrap_or(0);
         capabilities.gpu_model = first.model;
         let weakest = cards.iter().map(|card| &card.compute_capability).min_by_key(|text| text.parse::<Version>().ok());
@@ -153,15 +155,17 @@ impl Gpus {
         self.failure.is_some() || self.chosen.is_some() || self.count > 0 || !self.allowed().is_empty()
     }
 
-    /// Asks the tool again. Returns the load, and the programs that use cards. Blocks.
-    fn look_again(&mut self) -> (Option<u32>, BTreeMap<String, String>) {
+    /// Asks the tool again, and returns the readings of all GPUs. Blocks.
+    fn look_again(&mut self) -> Vec<Reading> {
         let driver = |gpus: &Self| gpus.found.first().map(|card| card.driver.clone());
         let before = driver(self);
-        self.update(detect());
+        let survey = nvidia_smi::survey();
+        let readings = survey.iter().flatten().map(|(_, reading)| reading.clone()).collect();
+        self.update(survey.map(|all| all.into_iter().map(|(card, _)| card).collect()));
         if driver(self) != before || self.cuda.is_none() {
             self.cuda = driver(self).and_then(|_| cuda_version());
         }
-        (nvidia_smi::load_permille(), if self.yields { nvidia_smi::users() } else { BTreeMap::new() })
+        readings
     }
 
     fn differs_from(&self, other: &Self) -> bool {
@@ -176,38 +180,6 @@ impl Gpus {
                 warn!(id, "the driver does not report this GPU's memory: set capabilities.gpu_memory_mb");
             }
         }
-    }
-}
-
-/// Follows the cards, and their load in `gauge`. `is_ours` says whether a job of this worker may be using a card. While
-/// the worker `rests`, the tool is not run, because that would wake a laptop's GPU.
-pub(crate) async fn watch(
-    gpus: Sender<Gpus>,
-    gauge: Gauge,
-    tasks: Tasks,
-    is_ours: impl Fn(&str) -> bool,
-    rests: impl Fn() -> bool,
-) {
-    let (mut pause, mut suspects) = (Duration::from_secs(1), BTreeMap::new());
-    gpus.borrow().log();
-    while gpus.borrow().may_have_any() {
-        while rests() {
-            tokio::time::sleep(REST_CHECK).await;
-        }
-        let (mut new, began) = (gpus.borrow().clone(), ciro_base::clock::instant());
-        let Ok(((load, mut users), mut new)) = tasks.spawn_blocking(move || (new.look_again(), new)).await else {
-            return;
-        };
-        gauge.note_gpu(load);
-        // A job that has just ended may have been the user, so it takes two answers in a row.
-        users.retain(|id, _| !is_ours(id));
-        new.in_use = users.clone().into_iter().filter(|(id, _)| suspects.contains_key(id)).collect();
-        suspects = users;
-        pause = if new.failure.is_some() { (pause * 2).min(PAUSE_MAX) } else { WATCH_EVERY };
-        if gpus.send_if_modified(|known| std::mem::replace(known, new).differs_from(known)) {
-            gpus.borrow().log();
-        }
-        tokio::time::sleep(pause.max(began.elapsed() * 10)).await;
     }
 }
 
@@ -231,6 +203,10 @@ mod tests {
         gpus.update(Ok(three().found));
         gpus.in_use = ["GPU-aa", "GPU-cc"].map(|id| (id.to_owned(), "ollama".to_owned())).into();
         assert_eq!((ids(&gpus), gpus.problems().concat()), ("GPU-bb".into(), "ollama uses the GPU GPU-aa".into()));
+        gpus.in_use.insert("GPU-bb".to_owned(), "python".to_owned());
+        let mut declared = Capabilities::default();
+        gpus.declare(&mut declared);
+        assert_eq!((declared.gpu_count, declared.all_gpus(), declared.gpu_memory_mb), (0, 2, 100));
     }
 
     #[test]

@@ -24,7 +24,7 @@ use crate::attempts::running_attempts::Key;
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
     pub resources: Option<&'a proto::Resources>,
-    /// The job requires a card, whether it reserves one or not.
+    /// The job requires a card, whether it reserves one or not. A request to a server does not: that has its own.
     pub needs_gpu: bool,
 }
 
@@ -37,6 +37,12 @@ pub struct Grant {
     pub cards: Option<Vec<String>>,
 }
 
+impl Grant {
+    pub fn reserved_cards(&self) -> &[String] {
+        self.resources.and(self.cards.as_deref()).unwrap_or_default()
+    }
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct ResourcePool {
     pub sells_gpus: bool,
@@ -44,6 +50,8 @@ pub struct ResourcePool {
     pub gpus_are_limited: bool,
     total: Resources,
     cards: Vec<Card>,
+    /// False if the machine has no working GPU, not even one that its owner is using.
+    has_gpus: bool,
     /// The cards for an attempt without a reservation, while none is reserved.
     shared: Option<Vec<String>>,
     reserved: BTreeMap<Key, (Resources, Vec<String>)>,
@@ -60,6 +68,7 @@ impl ResourcePool {
 
     pub fn set_cards(&mut self, gpus: &Gpus) {
         self.cards = gpus.offered();
+        self.has_gpus = !gpus.working().is_empty();
         self.total.gpus = u32::try_from(self.cards.len()).unwrap_or(u32::MAX);
         // Without a list of cards, the operator's own value is passed on.
         let unresolved = gpus.visible.clone().filter(|_| gpus.found.is_empty()).map(|names| vec![names]);
@@ -69,7 +78,7 @@ impl ResourcePool {
 
     pub fn has_room(&self, wanted: Wanted<'_>) -> bool {
         let Some(asked) = wanted.resources else {
-            return !wanted.needs_gpu || self.cards.is_empty() || !self.free_cards("").is_empty();
+            return !wanted.needs_gpu || !self.has_gpus || !self.free_cards("").is_empty();
         };
         let free = self.reserved.values().fold(self.total, |free, (held, _)| free.minus(*held));
         free.covers(wire::resources_from_proto(asked)) && self.free_cards(&asked.gpu_model).len() >= asked.gpus as usize

@@ -89,8 +89,6 @@ pub(crate) struct Running {
     pub log: Arc<AttemptLog>,
     pub is_run: bool,
     pub asks_model: bool,
-    /// The GPUs that it may use. `None`: all.
-    pub cards: Option<Vec<String>>,
     pub since: Instant,
     pub permits_ssh: bool,
     /// Set if the owner also allowed that when the job began.
@@ -100,7 +98,7 @@ pub(crate) struct Running {
 impl Running {
     pub fn new(work: &Attempt, price: Price, payment: Payment, permits_ssh: bool, since: Instant) -> Self {
         let Attempt { kind, extras, .. } = work;
-        let (cards, entrance) = (extras.grant.cards.clone(), extras.entrance.clone());
+        let entrance = extras.entrance.clone();
         let save = extras.requested_save.clone();
         let preemptible = save.map(|save| Arc::new(Preemptible { save, must_stop: AtomicBool::new(false) }));
         Self {
@@ -112,7 +110,6 @@ impl Running {
             log: Arc::clone(&work.log),
             is_run: extras.is_run,
             asks_model: extras.model.is_some(),
-            cards,
             since,
             permits_ssh,
             entrance,

@@ -150,18 +150,6 @@ impl Monitor {
         Ok(())
     }
 
-    /// Whether a running job or a kept process may be using this GPU.
-    pub fn has_card(&self, id: &str) -> bool {
-        let is_kept = self.started_parts.get().is_some_and(|(_, runner)| runner.executor.kept.has_card(id));
-        is_kept
-            || self
-                .activity
-                .lock()
-                .running
-                .values()
-                .any(|job| job.cards.as_ref().is_none_or(|ids| ids.iter().any(|it| it == id)))
-    }
-
     /// Whether the worker runs no job, and takes none because it is paused or outside its hours.
     pub fn rests(&self) -> bool {
         let is_closed = self.gate.lock().is_closed(clock::now());

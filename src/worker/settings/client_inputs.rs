@@ -57,7 +57,7 @@ pub(super) fn client_code(file: &config::File) -> Option<WorkerExtension> {
 
 pub(super) fn extensions(
     job_types: &BTreeMap<String, JobTypeConfig>,
-    of_prices: impl Iterator<Item = &'static str>,
+    of_settings: impl Iterator<Item = &'static str>,
 ) -> Box<[WorkerExtension]> {
     let accepted = job_types.iter().filter_map(|(kind, job_type)| {
         let Action::Command(program) = &job_type.action else {
@@ -82,7 +82,7 @@ pub(super) fn extensions(
     let features = wire::FEATURES
         .into_iter()
         .chain([PREEMPT_FEATURE])
-        .chain(of_prices)
+        .chain(of_settings)
         .chain(takes_any.then_some(ANY_VARIABLE))
         .map(str::to_owned);
     let saving =

@@ -19,7 +19,7 @@ pub(super) fn find(
     };
     let (failure, count) =
         (detected.as_ref().err().cloned(), if wanted.use_gpus { wanted.gpu_count as usize } else { 0 });
-    let (found, yields) = (detected.unwrap_or_default(), wanted.yield_gpus);
+    let (found, yields) = (detected.unwrap_or_default(), file.yields_gpus());
     Gpus { found, failure, visible, count, declared, yields, ..Gpus::default() }
 }
 

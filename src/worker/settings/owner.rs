@@ -73,10 +73,10 @@ impl Settings {
     }
 
     pub(crate) fn warm_limits(&self) -> WarmLimits {
-        let config::File { worker, capabilities, .. } = &*self.file;
+        let worker = &self.file.worker;
         WarmLimits {
             idle: Duration::from_secs(worker.max_keep_warm_secs),
-            may_keep_gpus: worker.keep_warm_gpus && !capabilities.yield_gpus,
+            may_keep_gpus: worker.keep_warm_gpus && !self.file.yields_gpus(),
             count: self.capabilities.max_parallel_jobs as usize,
         }
     }

@@ -9,9 +9,10 @@ use ciro_domain::basics::feature_level::FLOOR_RELEASE;
 use ciro_domain::basics::plural::counted;
 use ciro_domain::trust::lots::{NoPlace, Places};
 use ciro_domain::workers::matching::{CurrentLoad, UnmetRequirement, count_obstacles, obstacles};
-use ciro_domain::workers::worker::{WorkerState, is_too_old};
+use ciro_domain::workers::worker::{Capabilities, WorkerState, is_too_old};
 use ciro_domain::{Job, Worker, WorkerId};
 
+use super::absences::{Absence, needs_owners_gpus};
 use super::occupancy::Occupancy;
 use crate::Context;
 use crate::fair_shares::machines::Machine;
@@ -37,6 +38,8 @@ pub struct Candidates {
     /// Workers that would be eligible if they had not paused the job's type, or if its server were ready.
     pub paused: usize,
     pub not_ready: usize,
+    /// The workers that meet all requirements, and are away.
+    pub absent: Vec<(Absence, WorkerId)>,
     /// Why the first stranger that would be eligible gets no place in a lot.
     pub no_place: Option<NoPlace>,
     /// Why no worker fits, if none does.
@@ -60,13 +63,17 @@ impl Candidates {
         let mut seen = Vec::with_capacity(workers.len());
         for (worker, state) in workers {
             let (live, room) = now(worker.id);
-            let lacks = count_obstacles(&job.spec, worker, Some(live))
+            let whole = worker.with_owners_gpus();
+            let lacks = count_obstacles(&job.spec, whole.as_ref().unwrap_or(worker), Some(live))
                 + usize::from(job.has_worker(worker.id))
                 + usize::from(is_too_old(&worker.version));
             crowd.fitting += usize::from(lacks == 0);
+            let absence = (lacks == 0).then(|| Absence::of(job, worker, *state, heartbeats)).flatten();
+            crowd.absent.extend(absence.map(|absence| (absence, worker.id)));
             match (lacks == 0).then(|| unavailable(worker)) {
                 Some(Some(UnavailableType { paused: true, .. })) if is_present(*state) => crowd.paused += 1,
                 Some(Some(_)) if is_present(*state) => crowd.not_ready += 1,
+                Some(None) if absence.is_some() => {}
                 Some(None)
                     if takes(*state)
                         && let Some(why) = places.refusal(&job.spec, worker) =>
@@ -85,9 +92,11 @@ impl Candidates {
                 Some((_, worker, ..)) if is_too_old(&worker.version) => Some(format!(
                     "the nearest match is too old: its owner must install ciro-worker {FLOOR_RELEASE} or later"
                 )),
-                Some((_, worker, _, live, _)) => obstacles(&job.spec, worker, Some(*live))
-                    .first()
-                    .map(|lack| lacking_size(job, workers).unwrap_or_else(|| describe(lack))),
+                Some((_, worker, _, live, _)) => {
+                    obstacles(&job.spec, worker.with_owners_gpus().as_ref().unwrap_or(worker), Some(*live))
+                        .first()
+                        .map(|lack| lacking_size(job, workers).unwrap_or_else(|| describe(lack)))
+                }
                 None => Some(unknown_type(&job.spec.kind, workers)),
             };
         }
@@ -123,7 +132,7 @@ fn describe(UnmetRequirement { requirement, wanted, offered }: &UnmetRequirement
 fn lacking_size(job: &Job, workers: &[RankedWorker]) -> Option<String> {
     let of_type =
         workers.iter().map(|(worker, _)| &worker.capabilities).filter(|has| has.job_types.contains(&job.spec.kind));
-    let gpus = of_type.clone().map(|has| has.gpu_count).max()?;
+    let gpus = of_type.clone().map(Capabilities::all_gpus).max()?;
     let cpus = of_type.map(|has| has.cpu_cores).max()?;
     if gpus == 0 && job.spec.requirements.min_gpu_memory_mb > 0 {
         return Some("it needs a GPU, and none of its type's workers has one".to_owned());
@@ -163,7 +172,10 @@ fn fit_of(
         wanted,
         offered,
     };
-    let unmet = obstacles(&job.spec, worker, Some(live)).into_iter().chain(places.obstacle(&job.spec, worker));
+    let whole = worker.with_owners_gpus();
+    let unmet = obstacles(&job.spec, whole.as_ref().unwrap_or(worker), Some(live))
+        .into_iter()
+        .chain(places.obstacle(&job.spec, worker));
     let mut lacks: Vec<MisfitBody> = unmet.map(body).collect();
     lacks.extend(job.has_worker(worker.id).then(has_run));
     lacks.extend(is_too_old(&worker.version).then(|| MisfitBody {
@@ -175,6 +187,11 @@ fn fit_of(
         requirement: "ready".to_owned(),
         wanted: format!("to take {} jobs now", job.spec.kind),
         offered: unavailable.describe(),
+    }));
+    lacks.extend(needs_owners_gpus(job, worker).filter(|_| lacks.is_empty()).map(|_| MisfitBody {
+        requirement: "ready".to_owned(),
+        wanted: "to take a job with GPUs now".to_owned(),
+        offered: "GPUs that its owner is using".to_owned(),
     }));
     WorkerFit {
         worker_id: worker.id.to_string(),

@@ -16,7 +16,7 @@ use ciro_domain::{Job, State, Timestamp};
 
 use super::candidates::{Candidates, RankedWorker, live};
 use super::price_wait::{PriceWait, PriceWaits};
-use super::{ask_leader, bids, coverage, room};
+use super::{absences, ask_leader, bids, coverage, room};
 use crate::{Context, json_format};
 
 /// Comparisons of a job with a worker for one list. The jobs beyond them get no reason.
@@ -144,7 +144,7 @@ impl<'a> Reasons<'a> {
     fn of_class(&mut self, job: &Job) -> Option<Offer> {
         let (context, state, class) = (self.context, self.state, class(&job.spec));
         let ranked = |worker: &Arc<_>| (Arc::clone(worker), state.worker_state(worker));
-        let workers = self.workers.get_or_insert_with(|| state.workers().map(ranked).collect());
+        let workers = self.workers.get_or_insert_with(|| state.expected_workers(self.now).map(ranked).collect());
         if !self.by_class.contains_key(&class) && self.by_class.len() * workers.len().max(100) < COMPARISONS_MAX {
             let leads = ask_leader::leads(&context.client);
             let crowd = Candidates::of(job, workers, &context.heartbeats, &state.places(), |worker| {
@@ -227,7 +227,7 @@ pub(super) fn offer(job: &Job, workers: &Candidates, lacks_room: bool) -> (Offer
         let no_place = workers
             .no_place
             .map(|why| format!("; the job needs a trusted worker, and a stranger has no place because {why}"));
-        let causes: String = causes.chain(no_place).collect();
+        let causes: String = causes.chain(no_place).chain([absences::clause(&workers.absent)]).collect();
         let fit = format!("{fitting} of {} the job's requirements", counted_as(known, "worker meets", "workers meet"));
         return (Offer::NoWorkerAvailable, format!("{fit}, but none of them can take a job now{causes}"));
     }

@@ -16,15 +16,22 @@ use super::occupancy::Occupancy;
 
 /// Whether other jobs have reserved the job's resources on every suitable worker.
 pub fn is_short(state: &State, job: &Job) -> bool {
-    let Some(wanted) = job.spec.resources() else { return false };
+    if job.spec.resources().is_none() {
+        return false;
+    }
+    let has_room = |worker: &Worker| {
+        let free = state.free_resources(worker);
+        let needed = job.spec.room_needed(&worker.capabilities, free.gpus);
+        let lacks_only_kept_slot = needed.slots > 1 && (1..needed.slots).contains(&state.free_slots(worker));
+        free.covers(needed.resources) && !lacks_only_kept_slot
+    };
     let suits = |worker: &Worker| takes(state.worker_state(worker)) && may_win(&job.spec, worker, None);
     let mut suitable = state.workers().filter(|it| suits(it)).peekable();
-    suitable.peek().is_some() && !suitable.any(|it| state.free_resources(it).covers(wanted))
+    suitable.peek().is_some() && !suitable.any(|it| has_room(it))
 }
 
-/// Says what a job with a claim waits for, unless a worker that takes it has room now.
+/// Says what a job waits for, unless a worker that takes it has room now.
 pub fn sentence(occupancy: &Occupancy, job: &Job, workers: &[RankedWorker], heartbeats: &Heartbeats) -> Option<String> {
-    let turn = occupancy.turn?;
     let is_usable = |(worker, state): &&RankedWorker| {
         takes(*state)
             && may_win(&job.spec, worker, None)
@@ -32,6 +39,10 @@ pub fn sentence(occupancy: &Occupancy, job: &Job, workers: &[RankedWorker], hear
             && heartbeats.unavailable(worker.id, |it| it.covers(&job.spec)).is_none()
     };
     let usable: Vec<&RankedWorker> = workers.iter().filter(is_usable).collect();
+    if let Some(cause) = about_reserve(occupancy, job, &usable) {
+        return Some(occupancy.turn.iter().fold(cause, |cause, turn| format!("{cause}, and {}", describe(*turn))));
+    }
+    let turn = occupancy.turn?;
     let (nearest, state) = usable.iter().min_by_key(|(worker, state)| {
         let lacking = occupancy.lacking(job, worker);
         (lacking.gpus, lacking.millicpus, lacking.ram_mb, *state == WorkerState::Busy)
@@ -56,6 +67,15 @@ pub fn sentence(occupancy: &Occupancy, job: &Job, workers: &[RankedWorker], hear
     let may_be_overtaken = gpus > 1 && turn.ahead == 0 && turn.exact && occupancy.has_limits;
     let caveat = if may_be_overtaken { ", unless a smaller job makes room for itself by a preemption" } else { "" };
     Some(format!("{cause}, and {}{caveat}", describe(turn)))
+}
+
+/// `None` unless only a reserve keeps the job from starting.
+fn about_reserve(occupancy: &Occupancy, job: &Job, usable: &[&RankedWorker]) -> Option<String> {
+    if usable.iter().any(|(worker, _)| occupancy.has_room(job, worker)) {
+        return None;
+    }
+    let (worker, _) = usable.iter().find(|(worker, _)| occupancy.is_kept_out_by_reserve(job, worker))?;
+    Some(format!("no worker has room for a job without a GPU: {} keeps the rest for its free GPUs", worker.id))
 }
 
 fn count_gpus<'a>(workers: impl Iterator<Item = &'a RankedWorker>) -> u64 {

@@ -11,12 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::{TypeTerms, WorkerTerms};
-use ciro_domain::Price;
 use ciro_domain::jobs::checkpoints;
 use ciro_domain::jobs::container::ARCHITECTURE;
+use ciro_domain::jobs::resources::Resources;
 use ciro_domain::jobs::sandbox::DIRECTORIES_MAX;
 use ciro_domain::money::metering::{self, HourlyPrices};
+use ciro_domain::workers::gpus::UTILIZATION_FEATURE;
 use ciro_domain::workers::worker::{Capabilities, Worker};
+use ciro_domain::{Price, State};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -39,7 +41,16 @@ pub(super) struct WorkerOffer<'a> {
     trusted: bool,
     cpus: u32,
     ram_mb: u64,
+    /// The GPUs that they offer now.
     gpus: u32,
+    /// Further ones, which are offered when their owners have finished with them.
+    owners_gpus: u32,
+    /// The most that a job without a GPU can reserve.
+    without_gpu: Size,
+    /// The part of `cpus` and `ram_mb` that they keep for each free GPU.
+    gpu_reserve: Size,
+    /// The resources that a job could get now, on the worker with a free GPU that has the most. Null if none has a free GPU and a free slot.
+    free: Option<FreeRoom>,
     gpu_model: &'a str,
     gpu_memory_mb: u64,
     /// The newest CUDA version that their driver supports, such as 12.8.
@@ -62,6 +73,8 @@ pub(super) struct WorkerOffer<'a> {
     /// The directories that such a job sees, if it has a token and the cluster is closed.
     #[schema(value_type = Vec<String>)]
     directories: Vec<&'a str>,
+    /// The workers measure what jobs use, and so take those with `idle_timeout_secs`.
+    measures: bool,
     hourly_prices: OfferedPrices,
     /// What a bid has beside the hourly prices, without a price for the size of the input.
     #[schema(value_type = Option<String>)]
@@ -78,6 +91,37 @@ pub(super) struct WorkerOffer<'a> {
     max_run_secs: Option<u32>,
     /// The longest one that their hours allow now, in whole minutes. Null if the hours set no limit, and 0 outside them.
     secs_left: Option<u32>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+#[schema(as = OfferedSize)]
+struct Size {
+    millicpus: u64,
+    ram_mb: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, ToSchema)]
+pub(super) struct FreeRoom {
+    millicpus: u64,
+    ram_mb: u64,
+    gpus: u32,
+}
+
+impl Size {
+    fn of(Resources { millicpus, ram_mb, .. }: Resources) -> Self {
+        Self { millicpus, ram_mb }
+    }
+}
+
+impl FreeRoom {
+    /// `None` unless the worker has a free GPU and a free slot.
+    pub fn of(state: &State, worker: &Worker) -> Option<Self> {
+        if worker.capabilities.gpu_count == 0 || state.free_slots(worker) == 0 {
+            return None;
+        }
+        let Resources { millicpus, ram_mb, gpus } = state.free_resources(worker);
+        (gpus > 0).then_some(Self { millicpus, ram_mb, gpus })
+    }
 }
 
 /// Amounts for one hour of what a job reserves.
@@ -104,6 +148,9 @@ impl<'a> WorkerOffer<'a> {
             cpus: has.cpu_cores,
             ram_mb: has.ram_mb,
             gpus: has.gpu_count,
+            owners_gpus: has.all_gpus() - has.gpu_count,
+            without_gpu: Size::of(has.most_without_gpu()),
+            gpu_reserve: Size::of(has.reserve_per_gpu()),
             gpu_model: &has.gpu_model,
             gpu_memory_mb: has.gpu_memory_mb,
             cuda_version: has.cuda_version().map(|version| version.to_string()),
@@ -111,6 +158,7 @@ impl<'a> WorkerOffer<'a> {
             architecture: architecture(has),
             metered: has.has_feature(metering::FEATURE),
             runs: has.has_feature(RUNS),
+            measures: has.has_feature(UTILIZATION_FEATURE),
             hourly_prices: OfferedPrices { per_gpu, per_cpu, per_memory_gb },
             busy_percent: terms.map(|terms| terms.busy_percent),
             cache_bytes: terms.map(|terms| terms.cache_bytes),
@@ -180,20 +228,29 @@ impl Credibility {
     }
 }
 
-/// The offers of one type, each with its number of workers and the best credibility among them.
+/// The offers of one type.
 #[derive(Default)]
-pub(super) struct Offers<'a>(BTreeMap<WorkerOffer<'a>, (usize, Credibility)>);
+pub(super) struct Offers<'a>(BTreeMap<WorkerOffer<'a>, Merged>);
+
+/// The workers of one offer: their number, and the best that one of them has.
+struct Merged {
+    workers: usize,
+    credibility: Credibility,
+    free: Option<FreeRoom>,
+}
 
 impl<'a> Offers<'a> {
-    pub fn add(&mut self, offer: WorkerOffer<'a>, credibility: Credibility) {
-        let (workers, best) = self.0.entry(offer).or_insert((0, credibility));
-        *workers += 1;
-        *best = credibility.min(*best);
+    pub fn add(&mut self, offer: WorkerOffer<'a>, credibility: Credibility, free: Option<FreeRoom>) {
+        let merged = self.0.entry(offer).or_insert(Merged { workers: 0, credibility, free });
+        merged.workers += 1;
+        merged.credibility = merged.credibility.min(credibility);
+        merged.free = merged.free.max(free);
     }
 
     /// At most `most` offers. Half of the places go to trusted workers first, and a further quarter to proven ones.
     pub fn choose(self, most: usize) -> Vec<WorkerOffer<'a>> {
-        let counted = |(offer, (workers, credibility))| (WorkerOffer { workers, ..offer }, credibility);
+        let counted =
+            |(offer, Merged { workers, credibility, free })| (WorkerOffer { workers, free, ..offer }, credibility);
         let all: Vec<_> = self.0.into_iter().map(counted).collect();
         let mut chosen = BTreeSet::new();
         add_best(&all, Credibility::Trusted, most.div_ceil(2), &mut chosen);
@@ -207,7 +264,7 @@ impl<'a> Offers<'a> {
 /// What a client may need the most of.
 const MEASURES: [fn(&WorkerOffer<'_>) -> u64; 8] = [
     |offer| offer.gpu_memory_mb,
-    |offer| offer.gpus.into(),
+    |offer| u64::from(offer.gpus) + u64::from(offer.owners_gpus),
     |offer| offer.ram_mb,
     |offer| offer.cpus.into(),
     |offer| offer.cache_bytes.unwrap_or(0),
@@ -255,7 +312,7 @@ mod tests {
     fn equal_offers_are_merged_and_all_are_listed_while_they_fit() {
         let mut offers = Offers::default();
         for ram_mb in (0..64).chain([7, 7]) {
-            offers.add(machine(ram_mb, true), Credibility::Trusted);
+            offers.add(machine(ram_mb, true), Credibility::Trusted, None);
         }
         let listed = offers.choose(OFFERS_MAX);
         assert_eq!((listed.len(), listed[6].workers, listed[7].workers), (64, 1, 3));
@@ -265,15 +322,15 @@ mod tests {
     fn strangers_that_claim_more_of_everything_do_not_hide_trusted_or_proven_workers() {
         let mut offers = Offers::default();
         for n in 0..30 {
-            offers.add(machine(n, true), Credibility::Trusted);
+            offers.add(machine(n, true), Credibility::Trusted, None);
         }
         for n in 0..500 {
-            offers.add(machine(n, false), Credibility::HasCompletedJobs);
+            offers.add(machine(n, false), Credibility::HasCompletedJobs, None);
         }
-        offers.add(WorkerOffer { gpus: 8, ..machine(1, false) }, Credibility::HasCompletedJobs);
+        offers.add(WorkerOffer { gpus: 8, ..machine(1, false) }, Credibility::HasCompletedJobs, None);
         for n in 0..10_000 {
             let boast = WorkerOffer { runs: true, metered: true, gpus: 99, cpus: 999, ..machine(1_000 + n, false) };
-            offers.add(boast, Credibility::New);
+            offers.add(boast, Credibility::New, None);
         }
         let listed = offers.choose(OFFERS_MAX);
         assert_eq!((listed.len(), listed.iter().filter(|offer| offer.trusted).count()), (64, 30));

@@ -21,6 +21,7 @@ fn heard(instant: Instant, started: u64, seq: u64) -> LastHeartbeat {
         room: 0,
         running: vec![],
         progress: Arc::default(),
+        utilization: vec![],
         stopping: false,
         rests: false,
         paused: false,

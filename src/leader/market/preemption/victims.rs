@@ -116,14 +116,14 @@ impl<'a> Candidates<'a> {
 
     /// `None` if the job needs no victim on this worker, or if all together do not make enough room.
     fn victims_on(&self, worker: &Arc<Worker>, job: &Job) -> Option<Vec<Victim>> {
-        let needed = job.spec.room_needed(&worker.capabilities);
+        let needed = |room: Room| job.spec.room_needed(&worker.capabilities, room.resources.gpus);
         let mut room = FreeWorker::of(self.state, worker, Room::default()).free();
         let mut others: Vec<&Victim> = self.by_worker.get(&worker.id)?.iter().collect();
         others.retain(|victim| victim.client != self.state.claimant(job));
         let mut held = self.held.clone();
         let mut victims = Vec::new();
-        while !room.covers(needed) {
-            let lacking = needed.minus(room);
+        while !room.covers(needed(room)) {
+            let lacking = needed(room).minus(room);
             let helps = |it: &Victim| lacking.minus(it.job.spec.room_taken()) != lacking;
             others.retain(|victim| helps(victim) && self.is_beyond_limit(victim, &held));
             let (index, _) = others.iter().enumerate().min_by_key(|(_, victim)| victim.turn(&held))?;
@@ -135,7 +135,7 @@ impl<'a> Candidates<'a> {
         // A large victim can make smaller ones before it needless.
         for index in (0..victims.len()).rev() {
             let without = room.minus(victims[index].job.spec.room_taken());
-            if without.covers(needed) {
+            if without.covers(needed(without)) {
                 room = without;
                 victims.remove(index);
             }

@@ -15,6 +15,7 @@ use ciro_domain::market::shares::PREEMPT_FEATURE;
 use ciro_domain::money::metering;
 use ciro_domain::money::metering::HourlyPrices;
 use ciro_domain::testing::fixtures;
+use ciro_domain::workers::gpus::RESERVE_FEATURE;
 use ciro_domain::workers::worker::{Capabilities, Location};
 use ciro_domain::{Command, Digest, Price, WorkerId};
 use ciro_mesh::Identity;
@@ -22,7 +23,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::record::Record;
-use super::{HOUR, Rounds, after};
+use super::{HOUR, Plan, Rounds, after};
 use crate::sim::rounds::Reported;
 use crate::sim_duties::Key;
 
@@ -52,10 +53,12 @@ struct Run {
 }
 
 impl Machine {
-    pub fn new((gpus, price): (u32, u128), pause_every: Option<u64>, rng: &mut StdRng) -> Self {
+    pub fn new((gpus, price): (u32, u128), plan: &Plan, rng: &mut StdRng) -> Self {
+        let pause_every = plan.pause_every;
         let kind = fixtures::spec().kind;
         let features = [resources::FEATURE, metering::FEATURE, checkpoints::FEATURE, PREEMPT_FEATURE];
-        let features = features.into_iter().map(str::to_owned).chain([checkpoints::feature_of(&kind)]).collect();
+        let features = features.into_iter().chain(plan.has_reserves.then_some(RESERVE_FEATURE));
+        let features = features.map(str::to_owned).chain([checkpoints::feature_of(&kind)]).collect();
         let prices = HourlyPrices { per_gpu: Price(price * 3_600), per_cpu: Price(price * 360), ..Default::default() };
         let capabilities = Capabilities {
             cpu_cores: 4 * gpus + 2,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::jobs::resources::Resources;
+use ciro_domain::jobs::resources::{Resources, Room};
 use ciro_domain::testing::invariants;
 use ciro_domain::{Job, JobId, JobState, Price, State, WorkerId};
 
@@ -52,6 +52,7 @@ impl Record {
             let overtaken = since.filter(|(_, other)| *other != client).count();
             self.clients.entry(client).or_default().waits.push((waited, overtaken));
         }
+        check_reserve(&rounds.state, job);
         self.starts.extend(job.spec.claim().filter(|it| it.gpus > 0).map(|_| (rounds.now, client)));
         self.due.remove(&job.id);
         self.work[&job.id].length.saturating_sub(self.work[&job.id].saved)
@@ -125,4 +126,13 @@ impl Record {
             assert_eq!(paid_ms, self.work[&job.id].length, "the paid time of job {}", job.id);
         }
     }
+}
+
+/// A job that starts on a machine whose GPUs are all free has left their reserve, unless it has a GPU itself.
+fn check_reserve(state: &State, job: &Job) {
+    let worker = state.worker(job.leading_run().unwrap().award.worker).unwrap();
+    let has = &worker.capabilities;
+    let free = Room { slots: state.free_slots(worker), resources: state.free_resources(worker) };
+    let is_left = free.resources.gpus < has.gpu_count || free.covers(has.reserve_for(has.gpu_count));
+    assert!(is_left, "job {} leaves {free:?} on {}", job.id, worker.id);
 }

@@ -77,6 +77,17 @@ fn a_preemptible_sweep_uses_idle_gpus_and_gives_way_within_one_save() {
 }
 
 #[test]
+fn a_sweep_on_cpus_blocks_no_gpu_unless_the_owners_keep_no_reserve() {
+    let longest_wait = |has_reserves| {
+        let plan = twelve_gpus(&[Habit { gpus: 0, unfinished: 100, ..SWEEP }, STUDENT], Limit::default());
+        let lab = Lab::new(5, Plan { has_reserves, ..plan }).run(DAY / 2);
+        lab.client(1).waits.iter().map(|(wait, _)| *wait).max().unwrap()
+    };
+    assert!(longest_wait(true) <= 2 * STEP_MIN);
+    assert!(longest_wait(false) > 10 * MINUTE);
+}
+
+#[test]
 fn a_cluster_without_limits_preempts_nothing() {
     let sweep = Habit { is_preemptible: true, ..SWEEP };
     let lab = Lab::new(4, twelve_gpus(&[sweep, STUDENT], Limit::default())).run(DAY / 2);
@@ -110,7 +121,15 @@ fn draw(seed: u64) -> Plan {
     };
     let mut people = Vec::from_iter((0..rng.random_range(1..=5)).map(|_| habit(rng)));
     people.push(Habit { is_preemptible: rng.random_ratio(3, 4), is_careless: rng.random(), ..SWEEP });
-    Plan { machines, people, limit, is_trusted: rng.random(), leader_every: Some(6 * HOUR), pause_every: Some(2 * DAY) }
+    Plan {
+        machines,
+        people,
+        limit,
+        is_trusted: rng.random(),
+        has_reserves: rng.random_ratio(3, 4),
+        leader_every: Some(6 * HOUR),
+        pause_every: Some(2 * DAY),
+    }
 }
 
 /// A job is next after a day. It may then wait for the longest job, and once more if its worker's owner interferes.

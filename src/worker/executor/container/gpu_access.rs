@@ -53,7 +53,7 @@ impl GpuAccess {
     pub fn candidates(gpus: &Gpus, is_podman: bool) -> Vec<Self> {
         let ids: Vec<String> = gpus.found.iter().map(|card| card.id.clone()).collect();
         // A MIG slice is only a part of a listed GPU.
-        let are_whole = gpus.offered().iter().all(|card| ids.contains(&card.id));
+        let are_whole = gpus.working().iter().all(|card| ids.contains(&card.id));
         let all = (are_whole && ids.len() == 1).then_some(Self::All);
         let others = [(!is_podman).then_some(Self::Hook), are_whole.then_some(Self::Index(ids)), all];
         [Self::Uuid].into_iter().chain(others.into_iter().flatten()).collect()

@@ -79,6 +79,10 @@ impl Live {
         }
     }
 
+    pub fn container_id(&self) -> &str {
+        &self.usage.container_id
+    }
+
     pub fn until_exceeded(&self) -> impl Future<Output = Failure> + use<> {
         let mut usage = self.usage.clone();
         async move { usage.until_exceeded().await }

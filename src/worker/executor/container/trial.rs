@@ -89,7 +89,7 @@ impl<'a> Trial<'a> {
     }
 
     async fn try_each(&self, gpus: &Gpus, access: &GpuAccess) -> Result<(), String> {
-        for card in gpus.offered() {
+        for card in gpus.working() {
             if !self.run(&access.options(&[card.id])).await?.contains("gpu") {
                 return Err("the container has no GPU".to_owned());
             }

@@ -10,6 +10,7 @@ use ciro_blobs::checkpoint::Packed;
 
 use super::{Occasion, Saved, Saver, is_own_exit, is_terminated};
 use crate::executor::last_save::{End, LastSave, Record};
+use crate::executor::utilization::Summary;
 use crate::executor::{Failure, procfs};
 
 /// A link beside `outputs`, whose target is the start time of the runner's command. The runner removes it when the command
@@ -89,7 +90,8 @@ impl Saver<'_> {
         }
         let used_ms = u64::try_from(self.used().as_millis()).unwrap_or(u64::MAX);
         save.record.end = End { is_whole, is_final: exit == RunExit::Succeeded, number: self.sent + 1, used_ms };
-        match self.place.write(move |_| take(save)).await.flatten() {
+        let utilization = self.work.extras.meter.summary(self.work);
+        match self.place.write(move |_| take(save, utilization)).await.flatten() {
             Ok(ended) => self.work.extras.checkpoints_to.iter().for_each(|to| _ = to.last.set(ended.clone())),
             Err(error) => {
                 self.send(Saved::Failed(format!("the worker cannot keep the directory outputs: {error}"))).await
@@ -120,10 +122,13 @@ impl Saver<'_> {
 }
 
 /// Blocks.
-fn take(mut save: LastSave) -> std::io::Result<Ended> {
+fn take(mut save: LastSave, utilization: Option<Summary>) -> std::io::Result<Ended> {
     if let Err(error) = save.take_outputs() {
         save.remove();
         return Err(error);
+    }
+    if let Some(summary) = utilization {
+        summary.write_into(&save.outputs());
     }
     let archive = save.pack().ok();
     save.record.end.is_whole &= archive.as_ref().is_some_and(|archive| archive.sync().is_ok());

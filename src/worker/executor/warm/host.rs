@@ -11,6 +11,7 @@ use crate::executor::output::Sink;
 use crate::executor::pipes::PipeState;
 use crate::executor::process;
 use crate::executor::program::Program;
+use crate::executor::utilization::Subject;
 use crate::executor::workspace::AttemptDir;
 use crate::executor::{Attempt, AttemptResult, Failure, procfs, progress};
 
@@ -32,6 +33,13 @@ impl Host {
         match self {
             Self::Command { .. } => place.scratch(progress::FILE),
             Self::Container(_) => container::progress_file(place),
+        }
+    }
+
+    pub fn subject(&self) -> Subject {
+        match self {
+            Self::Command { processes, .. } => Subject::Command(processes.clone().into()),
+            Self::Container(live) => Subject::container(live.container_id()),
         }
     }
 

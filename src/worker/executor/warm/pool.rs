@@ -242,10 +242,6 @@ impl KeptProcesses {
         self.idle.lock().is_empty()
     }
 
-    pub fn has_card(&self, id: &str) -> bool {
-        self.idle.lock().iter().any(|it| it.holds_any_of(Some(&[id.to_owned()])))
-    }
-
     pub fn status(&self) -> Vec<KeptProcess> {
         let describe = |it: &Idle| KeptProcess {
             r#type: it.kind.clone(),

@@ -1,6 +1,5 @@
-//! Asks `nvidia-smi` for the cards of this machine and their load. All functions block.
+//! Asks `nvidia-smi` for the cards of this machine and their load. All functions block, except those of [`Readings`].
 
-use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -11,8 +10,9 @@ use ciro_base::clock;
 use ciro_domain::jobs::cuda::Version;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
+use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 
-use super::{Card, answers};
+use super::{Card, Reading, answers};
 
 const TOOL: &str = "nvidia-smi";
 const CSV: &str = "--format=csv,noheader,nounits";
@@ -22,7 +22,9 @@ const WSL_TOOL: &str = "/usr/lib/wsl/lib/nvidia-smi";
 
 /// Loading the driver can take some seconds for each card.
 const DETECT_LIMIT: Duration = Duration::from_secs(30);
-const LOAD_LIMIT: Duration = Duration::from_secs(2);
+
+/// A GPU reports its load over the last sixth of a second, or up to the last second.
+const READ_EVERY: &str = "--loop-ms=500";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -50,10 +52,15 @@ pub fn device_number(id: &str) -> Option<u32> {
 ///
 /// The first line of the tool's message.
 pub fn detect() -> Result<Vec<Card>, String> {
+    Ok(survey()?.into_iter().map(|(card, _)| card).collect())
+}
+
+/// As [`detect`], with a reading of each GPU.
+pub(super) fn survey() -> Result<Vec<(Card, Reading)>, String> {
     detect_with(tool())
 }
 
-fn detect_with(tool: &str) -> Result<Vec<Card>, String> {
+fn detect_with(tool: &str) -> Result<Vec<(Card, Reading)>, String> {
     let mut fields = answers::FIELDS.to_vec();
     let answer = loop {
         match ask(tool, &fields.join(","), DETECT_LIMIT) {
@@ -74,17 +81,37 @@ pub fn cuda_version() -> Option<Version> {
     answers::cuda_version(&run(tool(), &[], DETECT_LIMIT).ok()?)
 }
 
-pub fn load_permille() -> Option<u32> {
-    answers::load_permille(&ask(tool(), "utilization.gpu", LOAD_LIMIT).ok()?)
+/// The programs that compute on a GPU, for [`answers::user_of`].
+pub(super) fn programs() -> String {
+    run(tool(), &["--query-compute-apps=gpu_uuid,process_name,used_memory", CSV], DETECT_LIMIT).unwrap_or_default()
 }
 
-/// For each card that is in use, the program that uses it.
-pub fn users() -> BTreeMap<String, String> {
-    let programs = run(tool(), &["--query-compute-apps=gpu_uuid,process_name,used_memory", CSV], DETECT_LIMIT);
-    answers::users(
-        &programs.unwrap_or_default(),
-        &ask(tool(), "uuid,utilization.gpu", DETECT_LIMIT).unwrap_or_default(),
-    )
+/// A running tool that reads all GPUs twice a second. That costs less than one start of the tool in five seconds.
+pub struct Readings {
+    _tool: tokio::process::Child,
+    lines: Lines<BufReader<tokio::process::ChildStdout>>,
+}
+
+impl Readings {
+    /// `None` if the tool cannot be started.
+    pub fn start() -> Option<Self> {
+        let mut command = tokio::process::Command::new(tool());
+        command.args([&format!("--query-gpu={}", answers::READING), CSV, READ_EVERY]);
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut tool = command.process_group(0).kill_on_drop(true).spawn().ok()?;
+        let lines = BufReader::new(tool.stdout.take()?).lines();
+        Some(Self { _tool: tool, lines })
+    }
+
+    /// `None` when the tool has ended, or hangs.
+    pub async fn next(&mut self) -> Option<Reading> {
+        loop {
+            let line = tokio::time::timeout(DETECT_LIMIT, self.lines.next_line()).await.ok()?.ok()??;
+            if let Some(reading) = answers::reading(&line) {
+                return Some(reading);
+            }
+        }
+    }
 }
 
 fn ask(tool: &str, fields: &str, limit: Duration) -> Result<String, String> {
@@ -150,7 +177,7 @@ mod tests {
             *) echo "Tesla K80, 11441, GPU-aa" ;;
             esac"#,
         );
-        assert_eq!(detect_with(path).unwrap()[0].id, "GPU-aa");
+        assert_eq!(detect_with(path).unwrap()[0].0.id, "GPU-aa");
         script(
             "echo 'Failed to initialize NVML: Driver/library version mismatch'; echo 'NVML library version'; exit 18",
         );
