@@ -194,7 +194,7 @@ class Terminal:
         return code
 
 
-OURS = (".ciro-changes", "ciro-output.log", ".ciro-fetched")
+OURS = (".ciro-changes", "ciro-output.log", "ciro-utilization.json", ".ciro-fetched")
 
 
 def write(directory, files):

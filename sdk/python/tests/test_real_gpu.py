@@ -1,6 +1,9 @@
 """PyTorch in a sandbox on a real GPU. CIRO_TEST_TORCH names a directory with it, which every account can read."""
 
+import contextlib
+import json
 import os
+import statistics
 import subprocess
 import sys
 
@@ -54,3 +57,56 @@ def test_real_gpu_gives_the_results_of_a_run_outside_and_only_to_a_run_that_has_
         uuid = subprocess.check_output(["nvidia-smi", "--query-gpu=uuid", "--format=csv,noheader"], text=True).split()
         for value in ("0", uuid[0]):
             assert user.run(*options, "python", "search.py", value).stdout == "False\n"
+
+
+# The program computes for a share of each 200 ms.
+LOADED = """
+import sys, time, torch
+share, matrix = float(sys.argv[1]), torch.randn(4096, 4096, device="cuda")
+end = time.time() + 30
+while time.time() < end:
+    begun = time.time()
+    while time.time() - begun < 0.2 * share:
+        matrix @ matrix
+        torch.cuda.synchronize()
+    time.sleep(0.2 * (1 - share))
+"""
+
+
+@contextlib.contextmanager
+def loads_by_nvidia_smi():
+    loads = []
+    query = ["nvidia-smi", "--id=0", "--query-gpu=utilization.gpu", "--format=csv,noheader,nounits", "--loop-ms=130"]
+    with subprocess.Popen(query, stdout=subprocess.PIPE, text=True) as tool:
+        try:
+            yield loads
+        finally:
+            tool.terminate()
+            loads += map(int, tool.stdout.read().split())
+
+
+@pytest.mark.skipif(not PACKAGES, reason="scripts/test.sh --all real_gpu runs it")
+def test_real_gpu_shows_its_load_and_goes_to_its_owner_first(tmp_path):
+    def summary():
+        return json.loads((user.directory() / "ciro-utilization.json").read_text())
+
+    with sandbox_lab(tmp_path) as lab:
+        pc, user = lab.pc("pc", [PACKAGES]), lab.user("ann")
+        user.write({"load.py": LOADED})
+        until(lambda: any(it["directories"] for kind in user.get("/job-types")["job_types"] for it in kind["offers"]))
+        options = ["--no-packages", "--gpus", "1", "--memory", "4g", "--env", f"PYTHONPATH={PACKAGES}"]
+        for share in ("1", "0.5", "0"):
+            with loads_by_nvidia_smi() as loads:
+                user.run(*options, "python", "load.py", share)
+            print(summary(), statistics.mean(loads))
+            assert abs(summary()["mean_gpu_percent"] - statistics.mean(loads)) <= 10
+            assert summary()["has_touched_gpu"]
+        assert "never used any" in user.run(*options, "--idle-timeout", "10s", "sleep", "60", code=124).stderr
+
+        own = [sys.executable, "load.py", "1"]
+        with subprocess.Popen(own, cwd=user.project, env=os.environ | {"PYTHONPATH": PACKAGES}) as owner:
+            until(lambda: "uses the GPU" in json.dumps(pc.status()["causes"]))
+            user.run(*options, "--detach", "true")
+            assert "whose owner has been using the GPU" in user("ps").stderr
+            owner.kill()
+        until(lambda: '"completed"' in lab.devnet.administer("--json", "job", "get", user.name))

@@ -15,11 +15,12 @@ from run_user import read, write
 from ciro import CiroError
 from ciro._amounts import Currency
 from ciro._functions.job_options import COMMAND
-from ciro._runs import command_line, digests, gpu_variable, parcel, placement, selection
+from ciro._runs import command_line, digests, gpu_variable, offers, parcel, placement, selection, utilization
 from ciro._runs.directory import drafts_in, place, record_in
 from ciro._runs.money import Funds
 from ciro._runs.own_view import Lab
 from ciro._runs.packages import home
+from ciro._runs.run import Run
 from ciro._runs.screen import Filter, plain
 from ciro._runs.unpacking import Draft
 
@@ -318,6 +319,7 @@ def test_no_drawn_archive_writes_outside_its_directory_or_anything_but_plain_fil
 def offer(**fields):
     prices = {"per_gpu": "100", "per_cpu": "0", "per_memory_gb": "0"}
     usual = {"workers": 1, "ready": True, "trusted": False, "cpus": 8, "ram_mb": 32768, "gpus": 1, "images": []}
+    usual |= {"gpu_model": "NVIDIA L4", "gpu_memory_mb": 23034}
     limits = {"cache_bytes": 1 << 30, "max_run_secs": 86400, "secs_left": None, "fixed_price": "0"}
     return {
         **usual,
@@ -351,10 +353,10 @@ def test_a_run_gets_a_type_with_a_network_if_one_fits_and_less_if_no_worker_is_l
     containers = [offer(images=["docker.io/library/python"], cpus=2, gpus=2)]
     assert placed({"container": containers, COMMAND: [offer()]}).type() == COMMAND
     found = placed({"container": containers, COMMAND: [offer()]}, gpus=2)
-    assert (found.image, found.resources, found.is_reduced) == (
+    assert (found.image, found.resources, found.reduced) == (
         f"docker.io/library/python:3.{sys.version_info.minor}",
         {"cpus": 2, "ram_mb": 12288, "gpus": 2},
-        True,
+        "to fit the workers",
     )
     for types, wishes, text in [
         ({"python3_9": [offer()]}, {}, "types for runs are: python3_9"),
@@ -407,3 +409,50 @@ def test_an_estimate_is_never_shown_too_low():
     texts = [Currency("EUR", 6).estimate(amount) for amount in (0, 1, 1234, 100_000, 12_345_678)]
     assert texts == ["0.00 EUR", "0.000001 EUR", "0.00124 EUR", "0.10 EUR", "12.35 EUR"]
     assert [Currency("", 0).text(1200), Currency("GPUh", 0).text(10)] == ["1200", "10 GPUh"]
+
+
+def test_a_run_is_refused_only_if_no_known_worker_could_take_it():
+    on, off = offer(max_run_secs=3600, cpus=2), offer(ready=False, gpu_memory_mb=46068)
+    of_owner = offer(gpus=0, owners_gpus=1, gpu_model="NVIDIA GeForce RTX 4090")
+    lab = {COMMAND: [on, off, of_owner]}
+    found = placed(lab)
+    funds = Funds(Currency("EUR", 2))
+    assert found.resources["cpus"] == 2, "the defaults follow the worker that is ready"
+    assert [placement.timeout(found, wanted, funds).seconds for wanted in (None, 7200)] == [3600, 7200]
+    assert placed(lab, gpu_memory_mb=48 << 10).offers[0]["gpu_memory_mb"] == 46068
+    assert placed(lab, gpu_model="rtx-4090").resources["gpu_model"] == "rtx-4090"
+    with pytest.raises(CiroError, match="has 2 GPUs"):
+        placed(lab, gpus=2)
+
+
+@pytest.mark.parametrize(
+    ("free", "wishes", "size"),
+    [
+        ((8000, 32768, 2), {}, (4, 12288)),
+        ((4000, 16384, 2), {}, (2, 8192)),
+        ((4000, 16384, 2), {"ram_mb": 1024}, (2, 1024)),
+        ((4000, 16384, 2), {"gpus": 2}, (4, 12288)),
+        ((3000, 32768, 1), {}, (3, 12288)),
+        ((1000, 32768, 1), {}, (4, 12288)),
+        ((2000, 8192, 1), {"cpus": 3}, (3, 12288)),
+    ],
+)
+def test_the_defaults_of_a_run_with_a_gpu_shrink_only_if_it_then_starts_at_once(free, wishes, size):
+    room = dict(zip(("millicpus", "ram_mb", "gpus"), free, strict=True))
+    found = placed({COMMAND: [offer(gpus=2, free=room, gpu_reserve={"millicpus": 2000, "ram_mb": 8192})]}, **wishes)
+    assert (found.resources["cpus"], found.resources["ram_mb"]) == size
+
+
+def test_the_option_that_is_advised_for_a_gpu_chooses_it():
+    for mebibytes in range(2048, 200_000, 97):
+        gibibytes = int(offers.gpu_memory_option({"gpu_memory_mb": mebibytes}).split()[1][:-1])
+        assert offers.has_gpu_memory({"gpu_memory_mb": mebibytes}, gibibytes << 10)
+        assert mebibytes < (gibibytes + 1) << 10
+
+
+def test_an_idle_gpu_is_told_after_ten_minutes():
+    def told(seconds):
+        job = {"id": "a", "run": {"project": "p"}, "state": "running", "attempt": 1, "resources": {"gpus": 1}}
+        return utilization.on_idle_gpus(Run({**job, "utilization": {"gpu_idle_secs": seconds}}))
+
+    assert not told(599) and told(660).startswith("the GPU of a has been idle for 11m")

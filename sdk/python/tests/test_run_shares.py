@@ -1,72 +1,30 @@
 """`ciro run` and `ciro ps` in a lab whose GPUs are all in use. nvidia-smi is a script."""
 
-import contextlib
 import json
-import os
 import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
-from conftest import PYTHON_IMAGE, running, until
-from run_user import TRAINER, User
+from conftest import PYTHON_IMAGE, until
+from gpu_lab import gpu_lab
+from run_user import TRAINER
 
 pytestmark = pytest.mark.skipif(bool(PYTHON_IMAGE), reason="a container cannot use these GPUs")
 
-PYTHON = os.path.realpath(sys.executable)
-CONFIG = f"""
-[worker]
-name = "attic"
-max_parallel_jobs = 4
-shutdown_grace_secs = 0
-[price]
-per_gpu_hour = "1000000"
-[jobs.python3_{sys.version_info.minor}]
-command = ["{PYTHON}", "-S", "{{files}}/.ciro-packages/ciro_runner.py", "{{files}}", "{{outputs}}"]
-checkpoints = true
-"""
-NVIDIA_SMI = """#!/bin/sh
-[ $# = 0 ] && echo 'CUDA Version: 12.2 |' || echo 'NVIDIA L4, 23034, 8.9, GPU-a, P8, [N/A], None, 1'
-"""
-
-
-@contextlib.contextmanager
-def gpu_worker(devnet):
-    home = Path("attic").absolute()
-    home.mkdir()
-    (home / "nvidia-smi").write_text(NVIDIA_SMI)
-    (home / "nvidia-smi").chmod(0o755)
-    (home / "worker.toml").write_text(CONFIG)
-    command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-worker"), "--config=worker.toml", "--data-dir=data"]
-    env = {**os.environ, "PATH": f"{home}:{os.environ['PATH']}", "RUST_LOG": "error"}
-    with subprocess.Popen([*command, f"--coordinator={devnet.nodes()[0]['p2p']}"], cwd=home, env=env) as process:
-        try:
-            until(lambda: json.loads(devnet.administer("--json", "share", "list"))["cluster"]["free"]["gpus"])
-            yield
-        finally:
-            process.terminate()
-
 
 @pytest.fixture
-def lab(tmp_path):
-    settings = {"CIRO__SCHEDULER__PREEMPT_AFTER_SECS": "1"}
-    with running(tmp_path / "devnet", 1, "--workers", 0, "--secure", **settings) as devnet, gpu_worker(devnet):
-        yield devnet
-
-
-def person(lab, name):
-    directory = Path(name).absolute()
-    directory.mkdir()
-    user = User(lab, directory)
-    user.env["CIRO_TOKEN"] = lab.administer("token", "create", "--name", name, "--can", "submit")
-    user.write({"train.py": TRAINER})
-    return user
+def people(tmp_path):
+    with gpu_lab(tmp_path, CIRO__SCHEDULER__PREEMPT_AFTER_SECS="1") as lab:
+        lab.pc("attic", price=1_000_000)
+        users = lab.user("alice"), lab.user("bob")
+        for user in users:
+            user.write({"train.py": TRAINER})
+        yield users
 
 
 @pytest.mark.long
-def test_a_person_sees_who_has_the_gpu_and_a_preempted_run_continues(lab):
-    alice, bob = person(lab, "alice"), person(lab, "bob")
+def test_a_person_sees_who_has_the_gpu_and_a_preempted_run_continues(people):
+    alice, bob = people
+    lab = alice.devnet
     lab.administer("share", "set", "alice", "--gpus", "0")
     refused = alice.run("--gpus", "1", "python", "train.py", code=125)
     assert "the run needs 1 GPU, and you have a limit of 0 GPUs" in refused.stderr
@@ -98,6 +56,6 @@ def test_a_person_sees_who_has_the_gpu_and_a_preempted_run_continues(lab):
             assert re.search(rf"{alice.name} +nets +waiting to continue: workers are busy", listed.stdout)
             assert f"{alice.name} was preempted" in listed.stderr
             bob("cancel", bob.name)
-        until(lambda: re.search("continues from its last save on attic\n.*\nfrom epoch [1-9]", sweep.shown()))
+        until(lambda: re.search("continues from its last save on attic .*\n.*\nfrom epoch [1-9]", sweep.shown()))
         assert "preempted to make room for another job" in sweep.shown()
         alice("cancel", alice.name)

@@ -61,6 +61,7 @@ class CommonOptions(TypedDict, total=False):
     preemptible: bool
     run: Mapping[str, str]
     confirms_fetch: bool
+    idle_timeout_secs: int
     sandbox: Mapping[str, Any]
     ssh: str
     after: JobId | Sequence[JobId] | None

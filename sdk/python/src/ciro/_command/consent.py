@@ -29,6 +29,7 @@ _REASONS = {
     "secret": "passes on your secret",
     "timeout": "pays for more than 8 hours",
     "trusted": "lets strangers' workers read the project",
+    "worker": "sends the project to that worker",
 }
 
 

@@ -5,24 +5,25 @@ import asyncio
 import contextlib
 import sys
 import time
-from typing import TextIO
 
 from .._amounts import Currency, currency_of
 from .._errors import ApiError, CiroError
-from .._runs import ending, shares
+from .._runs import ending, shares, utilization
 from .._runs.directory import was_fetched
 from .._runs.follow import wait_text
 from .._runs.on_worker._ciro_run.names import some
 from .._runs.run import Run, own_runs, time_of
-from .._runs.screen import duration_text, plain, say, size_text
+from .._runs.screen import clock_text, duration_text, say, size_text
 from .._transport import Transport
+from . import tables
 from .common import connected
 
 _ENDED_MAX = 10
 _EXPLAINED_MAX = 3
 _WORKERS_MAX = 12
 _COMMAND_CHARS = 40
-_HEADINGS = ["NAME", "PROJECT", "STATE", "MACHINE", "TIME", "COST", "COMMAND"]
+_HEADINGS = ["NAME", "PROJECT", "STATE", "MACHINE", "TIME", "COST"]
+_HEADINGS_OF_USE = ["GPU", "CPUS", "MEMORY"]
 _REASONS = {
     "balance_low": "balance too low",
     "price_too_low": "--max-price too low",
@@ -31,7 +32,7 @@ _REASONS = {
     "waiting_for_retry": "about to start again",
     "no_workers": "no workers",
     "no_worker_fits": "no worker fits",
-    "no_worker_available": "workers are offline or paused",
+    "no_worker_available": "workers are offline, paused or in use",
     "waiting_for_resources": "workers are busy",
     "waiting_for_limit": "your limit",
     "in_auction": "no worker has taken it yet",
@@ -40,23 +41,37 @@ _REASONS = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-a", "--all", action="store_true", help=f"also those that ended before the last {_ENDED_MAX}")
+    parser.add_argument("-w", "--workers", action="store_true", help="list all workers in place of your runs")
 
 
 async def main(arguments: argparse.Namespace) -> int:
+    if arguments.workers:
+        return await _list_workers()
     async with connected() as transport:
         runs, currency = await _runs(transport, arguments.all), await currency_of(transport)
         cluster, waits, unfetched = await asyncio.gather(
             shares.shares_of(transport), _waits(transport, runs), _on_unfetched(transport)
         )
         await _tell_balance(transport, currency)
-    _print_cluster(cluster)
+    _print_cluster(cluster, currency)
     if not runs:
         say("you have no runs; `ciro run COMMAND` starts one")
         return 0
-    _print_table([_HEADINGS, *(_row(run, currency) for run in runs)], sys.stdout)
-    sys.stdout.flush()
-    for sentence in [*waits, *filter(None, map(_on_files, runs)), *unfetched]:
+    _print_runs(runs, currency)
+    of_runs = [sentence for run in runs for sentence in (utilization.on_idle_gpus(run), _on_files(run)) if sentence]
+    for sentence in [*waits, *of_runs, *unfetched]:
         say(sentence)
+    return 0
+
+
+async def _list_workers() -> int:
+    async with connected() as transport:
+        cluster, currency = await asyncio.gather(shares.shares_of(transport), currency_of(transport))
+    tables.print_workers(cluster["workers"], currency, sys.stdout)
+    if not cluster["workers"]:
+        say("the cluster has no workers; an owner adds one with `ciro-worker join`")
+    if omitted := cluster["workers_omitted"]:
+        say(f"{omitted} further workers are left out")
     return 0
 
 
@@ -116,27 +131,30 @@ async def _waits(transport: Transport, runs: list[Run]) -> list[str]:
                 if run.is_interrupted() and found["attempts"] and found["attempts"][-1]["outcome"] == "declined":
                     how = "preempted, or " * bool(run.job.get("preemptible")) + "stopped by its worker's owner"
                     told.append(f"{run.name} was {how}")
-                told.append(await wait_text(run, found, transport))
+                first, *others = (await wait_text(run, found, transport)).split("\n")
+                told += [f"{first} (queued since {clock_text(time_of(run.job['queued_at']))})", *others]
     return told
 
 
-def _print_cluster(cluster: shares.Shares) -> None:
+def _print_cluster(cluster: shares.Shares, currency: Currency) -> None:
     """It goes to standard error, so that standard output is one table."""
-    workers = [worker for worker in cluster["workers"] if worker["usage"]["total"]["gpus"]]
-    rows = [["WORKER", "STATE", "GPUS", "HELD", "FREE", "MODEL"]] if workers else []
-    for worker in workers[:_WORKERS_MAX]:
-        gpus = [str(worker["usage"][part]["gpus"]) for part in ("total", "held", "free")]
-        rows.append([worker["name"] or worker["id"][-8:], worker["state"], *gpus, worker["gpu_model"]])
-    _print_table(rows, sys.stderr)
+    workers = [it for it in cluster["workers"] if it["usage"]["total"]["gpus"] or it.get("owners_gpus")]
+    tables.print_workers(workers[:_WORKERS_MAX], currency, sys.stderr)
     if len(workers) > _WORKERS_MAX:
-        say("further workers are left out; `ciro ui` shows more under Shares")
+        say("further workers are left out; `ciro ps --workers` lists them")
     for sentence in shares.sentences(cluster):
         say(sentence)
     if workers:
         print(file=sys.stderr)
 
 
-def _row(run: Run, currency: Currency) -> list[str]:
+def _print_runs(runs: list[Run], currency: Currency) -> None:
+    shows_use = any("utilization" in run.job for run in runs)
+    headings = [*_HEADINGS, *_HEADINGS_OF_USE * shows_use, "COMMAND"]
+    tables.print_table([headings, *(_row(run, currency, shows_use) for run in runs)], sys.stdout)
+
+
+def _row(run: Run, currency: Currency, shows_use: bool) -> list[str]:
     seconds, command = run.seconds(), run.job["run"]["command"]
     return [
         run.name,
@@ -145,6 +163,7 @@ def _row(run: Run, currency: Currency) -> list[str]:
         run.machine() or "-",
         "-" if seconds is None else duration_text(seconds),
         _cost(run, currency),
+        *utilization.cells(run) * shows_use,
         command if len(command) <= _COMMAND_CHARS else f"{command[: _COMMAND_CHARS - 3]}...",
     ]
 
@@ -167,10 +186,3 @@ def _cost(run: Run, currency: Currency) -> str:
     share = min((run.seconds() or 0) / run.job["timeout_secs"], 1)
     amount = int(run.job.get("earlier_attempts_owed") or 0) + int(run.job["price"] or 0) * share
     return f"~{currency.estimate(amount)}" if amount else currency.text(0)
-
-
-def _print_table(rows: list[list[str]], stream: TextIO) -> None:
-    rows = [[plain(cell) for cell in row] for row in rows]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip(), file=stream)

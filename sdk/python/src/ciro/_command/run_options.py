@@ -18,14 +18,19 @@ from .common import directory_of
 
 _MEBIBYTES = {"m": 1, "g": 1 << 10, "t": 1 << 20}
 _SAVE_EVERY_SECS = 600
+_NAME_MAX = 64
 
 
 def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
     add = parser.add_argument_group("the machine").add_argument
     add("--gpus", type=_count, metavar="COUNT", help="none by default")
+    add("--gpu-memory", type=_mebibytes, metavar="SIZE", help="the least of each GPU, such as 24g; implies --gpus 1")
+    add("--gpu-model", type=_model, metavar="WORDS", help="words of its name, such as 4090; implies --gpus 1")
+    add("--worker", type=_worker, metavar="NAME", help="use only this one; `ciro ps --workers` lists them")
     add("--cpus", type=_cores, metavar="CORES", help="by default 2, or 4 with a GPU")
     add("--memory", type=_mebibytes, metavar="SIZE", help="such as 16g; by default 4g, or 12g with a GPU")
     add("--timeout", type=_seconds, metavar="DURATION", help="such as 90m or 20h; by default at most 8h")
+    add("--idle-timeout", type=_seconds, metavar="DURATION", help="end it if its GPUs idle that long, such as 30m")
     add("--max-price", metavar="AMOUNT", help="the most that the run may cost, such as 5EUR")
     add("--trusted", action=_Switch, help="use only workers that the operator trusts")
     add("--image", help="run in this container image, which needs python3")
@@ -110,6 +115,18 @@ def _mebibytes(text: str) -> int:
     return math.ceil(float(size[1]) * _MEBIBYTES[size[2]])
 
 
+def _model(text: str) -> str:
+    if len(text) > _NAME_MAX or not re.search(r"[^\W_]", text):
+        raise argparse.ArgumentTypeError("expected words of a GPU's name, such as 4090 or 'RTX A6000'")
+    return text.strip()
+
+
+def _worker(text: str) -> str:
+    if not 0 < len(text.strip().encode(errors="replace")) <= _NAME_MAX:
+        raise argparse.ArgumentTypeError("expected the name of a worker, or the end of its id")
+    return text.strip()
+
+
 def _seconds(text: str) -> int:
     try:
         seconds = seconds_of(text)
@@ -148,10 +165,24 @@ def _check_variables(variables: list[tuple[str, str]]) -> None:
         raise CiroError("usage", f"the variable {name} is given twice", "Leave one of the values out.")
 
 
+def _gpus_of(typed: argparse.Namespace, given: argparse.Namespace) -> int | None:
+    """`typed` lacks the settings of the files. With `--gpus 0`, their settings about GPUs do not count."""
+    chooses_gpu = typed.gpu_memory or typed.gpu_model
+    if chooses_gpu and typed.gpus == 0:
+        raise CiroError("usage", "--gpu-memory and --gpu-model need a GPU, which --gpus 0 forbids")
+    gpus: int | None = given.gpus
+    if (chooses_gpu and not gpus) or (gpus is None and (given.gpu_memory or given.gpu_model)):
+        gpus = 1
+    if typed.idle_timeout and not gpus:
+        raise CiroError("usage", "--idle-timeout watches the GPUs, and the run has none", "Add --gpus 1.")
+    return gpus
+
+
 def options_of(given: argparse.Namespace) -> launch.Options:
     """It also adds the settings of the files to `given`."""
     command = given.command[1:] if given.command and given.command[0] == "--" else given.command
     _check_variables([*given.env, *given.secret, *(command_line.parse(command).env.items() if command else ())])
+    typed = argparse.Namespace(**vars(given))
     settings.apply(given, given.options, selection.find_root())
     _check_variables([*given.env, *given.secret])
     if given.into and given.detach:
@@ -161,10 +192,11 @@ def options_of(given: argparse.Namespace) -> launch.Options:
     needs_ssh = given.ssh or bool(given.port)
     if needs_ssh and given.no_ssh:
         raise CiroError("usage", "--ssh and --port need SSH, which --no-ssh forbids")
+    gpus = _gpus_of(typed, given)
     return launch.Options(
         command=command,
         wishes=Wishes(
-            given.gpus or 0,
+            gpus or 0,
             given.cpus,
             given.memory,
             bool(given.trusted),
@@ -172,11 +204,15 @@ def options_of(given: argparse.Namespace) -> launch.Options:
             given.type,
             needs_ssh,
             may_install=not given.send_packages and not given.no_packages,
+            gpu_memory_mb=given.gpu_memory if gpus else None,
+            gpu_model=given.gpu_model if gpus else None,
+            worker=given.worker,
+            idle_timeout_secs=given.idle_timeout if gpus else None,
         ),
         name=given.name,
         timeout_secs=given.timeout,
         max_price=given.max_price,
-        names_gpus=given.gpus is not None,
+        names_gpus=gpus is not None,
         wanted=Wanted(dict(given.env), dict(given.secret), given.data, given.include, given.exclude, given.without),
         requirements=given.requirements,
         has_packages=not given.no_packages,

@@ -11,7 +11,7 @@ from .._amounts import Currency
 from .._errors import CiroError
 from .._functions.packages import installed
 from .._transport import Transport
-from . import fetch
+from . import fetch, utilization
 from .archives import LAST, PERIODIC
 from .directory import EARLIER, OF_ATTEMPT, usual_directory
 from .fetch import Fetched
@@ -26,6 +26,9 @@ TIMED_OUT = 124
 _LOST = ("worker_lost", "worker_restarted", "worker_forgot", "lease_expired", "lease_lost")
 _KILLED = 137
 _TAIL_BYTES = 4096
+# A launcher such as torchrun prints much after the error of each of its processes.
+_LONG_TAIL_BYTES = 64 << 10
+_IDLE = "its GPUs were idle"
 _SIGNALS = {134: "SIGABRT", 135: "SIGBUS", _KILLED: "SIGKILL", 139: "SIGSEGV", 128 + signal.SIGILL: "SIGILL"}
 _OLDER = (f"{EARLIER}/", OF_ATTEMPT)
 _CONTINUE = "`ciro run --from {name} OPTIONS COMMAND` continues from its files."
@@ -56,6 +59,10 @@ def outcome_of(run: Run) -> Outcome:
         return Outcome(f"crashed ({_SIGNALS[exit_code]})", f"has crashed with {_SIGNALS[exit_code]}", exit_code)
     if exit_code:
         return Outcome(f"exit code {exit_code}", f"has failed with exit code {exit_code}", exit_code)
+    if code == "timeout" and run.job["error"]["detail"].startswith(_IDLE):
+        idle = duration_text(run.job.get("idle_timeout_secs", 0))
+        hint = f"Its GPUs were idle for {idle}. A longer --idle-timeout allows longer pauses."
+        return Outcome("GPU idle", "has reached its idle timeout", TIMED_OUT, hint)
     if code == "timeout":
         hint = "--timeout gives it more time, if --max-price and your balance pay for that."
         return Outcome("timed out", "has reached its timeout", TIMED_OUT, hint)
@@ -97,6 +104,8 @@ async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool
         raise CiroError("not_fetched", f"the files of {run.name} were not fetched: {detail}", hint) from None
     losses = [*(fetched.losses if fetched else []), *_on_failed_save(run, fetched)]
     if fetched:
+        for sentence in utilization.on_whole_run(run, fetched.directory):
+            say(sentence)
         _tell_files(fetched, run)
     elif run.seconds() is not None or not run.has_ended:
         every = duration_text(run.job["save_every_secs"])
@@ -109,8 +118,10 @@ async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool
         say(f"warning: {note}")
     if fetched and fetched.lacks_saved_files and run.awaits_fetch():
         say(f"The run stays unfetched. `ciro rm --yes {run.name}` gives the missing files up.")
-    if fetched and (advice := _on_missing_module(fetched.directory / LOG) if run.exit_code() else ""):
-        say(advice)
+    if fetched and run.exit_code():
+        end = _end_of(fetched.directory / LOG)
+        if advice := _on_missing_module(end) or await utilization.on_lack_of_gpu_memory(transport, run, end):
+            say(advice)
     if fetched and run.has_ended and run.exit_code() is None:
         say(_CONTINUE.format(name=run.name))
     return not losses
@@ -130,13 +141,17 @@ def _on_worker(run: Run) -> str:
     return f". If {run.machine()} has newer ones, it sends them when it is back, and `ciro ps` tells you"
 
 
-def _on_missing_module(log: Path) -> str:
-    """Empty unless the output ends with the lack of a module that is installed here."""
+def _end_of(log: Path) -> str:
     if not log.is_file():
         return ""
     with log.open("rb") as file:
-        file.seek(max(0, log.stat().st_size - _TAIL_BYTES))
-        missing = re.findall(r"No module named '?(\w+)", file.read().decode(errors="replace"))
+        file.seek(max(0, log.stat().st_size - _LONG_TAIL_BYTES))
+        return file.read().decode(errors="replace")
+
+
+def _on_missing_module(end_of_output: str) -> str:
+    """Empty unless the output ends with the lack of a module that is installed here."""
+    missing = re.findall(r"No module named '?(\w+)", end_of_output[-_TAIL_BYTES:])
     package = installed.providers(missing[-1:]).get(missing[-1]) if missing else None
     advice = "name it in requirements.txt"
     return f"{package} is installed here, but was not sent: {advice}." if package else ""

@@ -20,7 +20,7 @@ from .directory import EARLIER, OF_ATTEMPT, changed_files, drafts_in, place, rec
 from .on_worker._ciro_run.plan import CHANGES, LOG
 from .run import Run, read
 from .screen import say
-from .unpacking import Draft
+from .unpacking import SUMMARY, Draft
 
 _REMOVED = "they were given up with `ciro rm`, or by an administrator"
 
@@ -153,7 +153,7 @@ async def _bring(run: Run, archive: Archive, archives: Archives, directory: Path
 
 
 def _is_shown(name: str) -> bool:
-    return name.rpartition("/")[2] != CHANGES
+    return name.rpartition("/")[2] not in (CHANGES, SUMMARY)
 
 
 def _older(run: Run, archives: Archives) -> dict[str, Archive]:

@@ -78,11 +78,13 @@ def tell_torch(torch: Torch, fitting: Placement, able: Placement) -> None:
 def tell_terms(place: Placement, timeout: Timeout, funds: Funds) -> None:
     wanted = place.resources
     machine = resources_text(wanted["cpus"], wanted["ram_mb"], wanted.get("gpus", 0))
-    machine += " (reduced to fit the workers)" * place.is_reduced
+    machine += f" (reduced {place.reduced})" * bool(place.reduced)
     if place.image:
         machine += f", in {place.image}" + " without a network" * (place.offers[0]["network"] is False)
     limit = duration_text(timeout.seconds) + (f" (limited by {timeout.limited_by})" if timeout.limited_by else "")
     say(f"machine: {machine}, for at most {limit}; {_price_text(place, timeout.seconds, funds)}")
+    if not any(it["ready"] for it in place.offers):
+        say("it will wait, because each worker that fits is offline, paused, or used by its owner")
     least = min(place.bid(offer, timeout.seconds) for offer in place.offers)
     if funds.available is not None and least > funds.available:
         missing = funds.text(least - funds.available)

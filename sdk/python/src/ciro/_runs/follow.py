@@ -6,6 +6,7 @@ Invariant: an attempt's log ends only after its last save. So whoever has waited
 import asyncio
 import base64
 import contextlib
+import re
 import sys
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable
@@ -14,8 +15,9 @@ from typing import Any, TextIO, TypeVar
 from .._errors import ApiError, CiroError, Unreachable
 from .._transport import Transport
 from .._wait_reasons import detail_of
-from .run import Run, read
-from .screen import Output, is_same_place, say, size_text
+from . import offers
+from .run import Run, read, time_of
+from .screen import Output, clock_text, is_same_place, say, size_text
 
 T = TypeVar("T")
 
@@ -24,8 +26,9 @@ _POLL_SECS = 2
 _QUIET_SECS = 10
 # After a connection has failed for a request's whole patience.
 _PAUSE_SECS = 5
+_TIME = re.compile(r"\b\d{4}-[01]\d-[0-3]\dT[0-2]\d:[0-5]\d:[0-5]\d(\.\d{3})?Z")
 _NO_LOG = ("no_log", "log_unreachable", "unknown_attempt")
-_STEPS = ("this job is next", "to make room")
+_STEPS = ("this job is next", "to make room", "been offline", "been using", "has paused")
 # Each replaces the node's sentence, or adds to it.
 _REASONS = {
     "price_too_low": "{}\nCancel it, and run it with a higher --max-price or a shorter --timeout.",
@@ -105,7 +108,9 @@ class Follower:
             run = await self._patiently(lambda: read(self._transport, self.run.id))
             if run.attempt == attempt and run.machine():
                 how = "continues from its last save" if "saved" in run.job else "starts again"
-                say(f"{run.name} {how if self._announced else 'runs'} on {run.machine()}")
+                offer = await offers.of_worker_of(self._transport, run.job)
+                gpu = f" ({offers.gpu_text(offer)})" if offer else ""
+                say(f"{run.name} {how if self._announced else 'runs'} on {run.machine()}{gpu}")
                 self._announced = attempt
 
     async def _explain(self) -> None:
@@ -128,6 +133,7 @@ class Follower:
 
 async def wait_text(run: Run, explanation: dict[str, Any], transport: Transport) -> str:
     reason = _REASONS.get(explanation["reason"], "{}").format(await detail_of(explanation, transport))
+    reason = _TIME.sub(lambda found: clock_text(time_of(found[0])), reason)
     if explanation["reason"] == "balance_low" and run.is_interrupted():
         again = f"`ciro cancel {run.name}`, and start it again with `--from {run.name}` and without --timeout"
         reason += f"\nTo continue with the time that the balance pays for, run {again}."

@@ -20,6 +20,7 @@ from . import (
     earlier,
     first_lines,
     gpu_variable,
+    offers,
     own_view,
     packages,
     parcel,
@@ -41,7 +42,8 @@ from .screen import is_same_place, size_text
 from .selection import Selection
 
 _GRACE_SECS = 30
-_LEVEL_THAT_KEEPS_FILES = 9
+_LEVEL_THAT_KEEPS_FILES = _LEVEL_WITH_IDLE_TIMEOUTS = 9
+_GPU_OPTIONS = ("--gpus", "--gpu-memory", "--gpu-model")
 _LABEL_BYTES_MAX = 4000
 _NAME_LETTERS = "abcdefghjkmnpqrstuvwxyz23456789"
 
@@ -84,7 +86,11 @@ class Prepared(NamedTuple):
 async def prepare(transport: Transport, options: Options) -> Prepared:
     root = selection.find_root()
     typed = _command_of(options)
-    cluster, caller = await asyncio.gather(transport.call("GET", "/job-types"), transport.call("GET", "/access/me"))
+    worker = options.wishes.worker
+    offered = offers.of_chosen_worker(transport, worker) if worker else offers.read(transport)
+    cluster, caller = await asyncio.gather(offered, transport.call("GET", "/access/me"))
+    if options.wishes.idle_timeout_secs and cluster["feature_level"] < _LEVEL_WITH_IDLE_TIMEOUTS:
+        raise CiroError("usage", "--idle-timeout needs a newer cluster", "Ask the operator to raise its feature level.")
     is_private = cluster["closed"] or options.wishes.trusted
     if options.wanted.secrets and not is_private:
         raise CiroError("usage", "any stranger's worker could read the secrets", "Add --trusted.")
@@ -103,7 +109,7 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     at_home = home.find(typed.words[0], typed.uv, root) if options.has_packages else home.own()
     wishes = options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs, python=at_home.minor_version())
     wishes = wishes._replace(may_install=wishes.may_install and lab.has_own_views)
-    place = placement.place(cluster["job_types"], wishes)
+    place = _place(cluster, wishes)
     placement.timeout(place, options.timeout_secs, funds)
     shares.check_limit(limit, place.resources)
 
@@ -142,6 +148,7 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
     submission = {
         **_fields_of_options(options),
         **_fields_of_type(place, secrets),
+        **_requirements(options.wishes, cluster.get("worker_ids")),
         "name": name,
         "run": {"project": _cut(root.name, 255), "command": _cut(shlex.join(command.words), _LABEL_BYTES_MAX)},
         "timeout_secs": timeout.seconds,
@@ -162,6 +169,15 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         _with_disk(place, pieces, submission["resume_from"]["size"])
     awaits_fetch = confirms_fetch and bool(caller["client"])
     return Prepared(submission, funds, awaits_fetch)
+
+
+def _place(cluster: offers.Cluster, wishes: Wishes) -> Placement:
+    try:
+        return placement.place(cluster["job_types"], wishes)
+    except CiroError as error:
+        if not wishes.worker:
+            raise
+        raise CiroError(error.code, f"with --worker {wishes.worker}, {error.detail}", error.hint) from None
 
 
 async def _start_of(transport: Transport, options: Options, is_closed: bool) -> run.Run | None:
@@ -185,8 +201,9 @@ def _command_of(options: Options) -> command_line.Command:
     command = command_line.parse(["bash"] if options.command is None else options.command)
     if not options.earlier:
         command_line.check_script(command.words)
-    if not options.names_gpus and any(word.partition("=")[0] == "--gpus" for word in command.words):
-        detail = "the run would get no GPU, because --gpus stands after the command's first word"
+    late = [option for word in command.words if (option := word.partition("=")[0]) in _GPU_OPTIONS]
+    if late and not options.names_gpus:
+        detail = f"the run would get no GPU, because {late[0]} stands after the command's first word"
         raise CiroError("usage", detail, "Add --gpus COUNT before the command, or --gpus 0 to run without one.")
     return command
 
@@ -216,15 +233,25 @@ async def _free_name(transport: Transport, options: Options, command: Placed) ->
 
 def _packages_of(project: packages.Project, wishes: Wishes, place: Placement) -> RunPackages | None:
     """None if the command gets only what the image has."""
-    workers = Workers(
+    ready = place._replace(offers=offers.preferred(place.offers))
+    try:
+        found = packages.for_run(project, _workers_of(ready, wishes))
+    except CiroError as error:
+        # A worker that is away may have the GPU or the driver that PyTorch needs.
+        if error.code != "no_worker_fits" or ready == place:
+            raise
+        found = packages.for_run(project, _workers_of(place, wishes))
+    return found if found.files or found.paths or found.recipe or not wishes.image else None
+
+
+def _workers_of(place: Placement, wishes: Wishes) -> Workers:
+    return Workers(
         place.architecture(),
         sorted(map(Gpu.of, place.offers)) if wishes.gpus else [],
         install=wishes.may_install and place.can_install(),
         has_image=wishes.image is not None,
         has_python=bool(place.image) or place.type() == wishes.type_of_python(),
     )
-    found = packages.for_run(project, workers)
-    return found if found.files or found.paths or found.recipe or not wishes.image else None
 
 
 def _with_cache(place: Placement, size: int, files: Selection) -> Placement:
@@ -263,7 +290,17 @@ def _fields_of_options(options: Options) -> dict[str, Any]:
         fields["priority"] = options.priority
     if options.permits_ssh:
         fields["ssh"] = "required" if options.wishes.needs_ssh else "allowed"
-    return fields | ({"requirements": {"workers": {"trusted": True}}} if options.wishes.trusted else {})
+    if options.wishes.idle_timeout_secs:
+        fields["idle_timeout_secs"] = options.wishes.idle_timeout_secs
+    return fields
+
+
+def _requirements(wishes: Wishes, worker_ids: list[str] | None) -> dict[str, Any]:
+    """The field, or nothing."""
+    workers = {key: value for key, value in [("trusted", wishes.trusted), ("only", worker_ids)] if value}
+    wanted = {"workers": workers, "min_gpu_memory_gb": (wishes.gpu_memory_mb or 0) / 1024}
+    requirements = {key: value for key, value in wanted.items() if value}
+    return {"requirements": requirements} if requirements else {}
 
 
 def _fields_of_type(place: Placement, secrets: Mapping[str, str]) -> dict[str, Any]:

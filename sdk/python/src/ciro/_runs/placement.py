@@ -1,6 +1,7 @@
 """Chooses a run's job type, resources and timeout from what the workers offer, and refuses a run that none could take.
 
-Pure. The auction still decides, so this only spares the user an upload and a wait that lead nowhere.
+Pure. The auction still decides, so this only spares the user an upload and a wait that lead nowhere. The defaults
+follow the workers that are ready, and a refusal needs all that the cluster knows.
 """
 
 import collections
@@ -13,6 +14,7 @@ from .._functions.packages import gpus
 from .._functions.packages.bundle import VERSION
 from .._functions.packages.gpus import Torch
 from .money import Funds
+from .offers import Offer, for_run, gpu_text, has_gpu_memory, has_gpu_model, memory_text, preferred
 from .own_view import Needs
 from .packages import torch_builds
 from .packages.torch_builds import Gpu
@@ -27,9 +29,7 @@ _USUAL = {False: (2, 4096), True: (4, 12288)}
 _WORTHWHILE_SECS = 3600
 # For the upload, and for prices that change meanwhile.
 _MARGIN_SECS, _MARGIN = 300, 0.95
-
-# An item of `offers` in `GET /job-types`, with the `type` and `network` of its job type.
-Offer = dict[str, Any]
+_GPUS_NAMED_MAX = 6
 
 
 class Wishes(NamedTuple):
@@ -48,6 +48,11 @@ class Wishes(NamedTuple):
     python: str = VERSION
     # Whether a worker may install the packages, and that Python too.
     may_install: bool = False
+    gpu_memory_mb: int | None = None
+    gpu_model: str | None = None
+    # The name or the id that the user has given.
+    worker: str | None = None
+    idle_timeout_secs: int | None = None
 
     def type_of_python(self) -> str:
         return "python" + self.python.replace(".", "_")
@@ -59,8 +64,8 @@ class Placement(NamedTuple):
     offers: list[Offer]
     image: str | None
     resources: dict[str, Any]
-    # It has less than the usual CPUs or memory.
-    is_reduced: bool
+    # Why it has less than the usual CPUs or memory. Empty if it has not.
+    reduced: str
 
     def type(self) -> str:
         return str(self.offers[0]["type"])
@@ -72,7 +77,7 @@ class Placement(NamedTuple):
         return sum(it["workers"] for it in self.offers)
 
     def can_install(self) -> bool:
-        return all(map(_can_install, self.offers))
+        return all(map(_can_install, preferred(self.offers)))
 
     def hourly_price(self, offer: Offer) -> float:
         prices, wanted = offer["hourly_prices"], self.resources
@@ -90,8 +95,7 @@ class Placement(NamedTuple):
 
 def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
     image = full_image_name(wishes.image or _IMAGE.format(wishes.python))
-    offers = [{**offer, "type": it["type"], "network": it.get("network")} for it in job_types for offer in it["offers"]]
-    offers = _with_python(offers, wishes, image)
+    offers = _with_python(for_run(job_types, wishes.gpus), wishes, image)
     hint = "A run saves its files, so an owner must set `checkpoints = true` in the job type of their worker."
     offers = _keep(offers, lambda it: it["runs"], "no worker for it takes runs", hint)
     hint = "A run pays for its time, so an owner must set price.per_cpu_hour or price.per_gpu_hour, or no price at all."
@@ -106,11 +110,12 @@ def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
         hint = "An owner offers a directory with `ciro-worker join --offer-dir PATH`, and --data PATH uploads one."
         wanted = f"offers all of {', '.join(view.directories)}" if view.directories else "has a sandbox"
         offers = _keep(offers, view.are_met_by, f"no worker for it {wanted}", hint if view.directories else "")
+    offers = _with_chosen_gpu(offers, wishes)
     offers = _large_enough(offers, wishes)
-    offers = _of_one_kind([it for it in offers if it["ready"]] or offers, wishes)
-    resources, is_reduced = _resources(offers, wishes)
+    offers = _of_one_kind(offers, wishes)
+    resources, reduced = _resources(preferred(offers), wishes)
     offers = [it for it in offers if it["cpus"] >= resources["cpus"] and it["ram_mb"] >= resources["ram_mb"]]
-    return Placement(offers, image if offers[0]["images"] else None, resources, is_reduced)
+    return Placement(offers, image if offers[0]["images"] else None, resources, reduced)
 
 
 def _keep(offers: list[Offer], fits: Callable[[Offer], object], detail: str, hint: str) -> list[Offer]:
@@ -142,6 +147,22 @@ def _can_install(offer: Offer) -> bool:
     return bool(offer.get("own_view")) and offer["network"] is not False
 
 
+def _with_chosen_gpu(offers: list[Offer], wishes: Wishes) -> list[Offer]:
+    by_size = sorted((it for it in offers if it["gpus"]), key=lambda it: -it["gpu_memory_mb"])
+    have = "; ".join(list(dict.fromkeys(map(gpu_text, by_size)))[:_GPUS_NAMED_MAX])
+    hint = f"Their GPUs are: {have or 'none'}. `ciro ps --workers` lists them."
+    if model := wishes.gpu_model:
+        detail = f"no worker for it has a GPU of the model {model}"
+        offers = _keep(offers, lambda it: it["gpus"] and has_gpu_model(it, model), detail, hint)
+    if memory_mb := wishes.gpu_memory_mb:
+        detail = f"no worker for it has a GPU{f' of the model {model}' * bool(model)} with {memory_text(memory_mb)}"
+        offers = _keep(offers, lambda it: it["gpus"] and has_gpu_memory(it, memory_mb), detail, hint)
+    if wishes.idle_timeout_secs:
+        hint = "Leave out --idle-timeout, or ask an owner to upgrade ciro-worker."
+        offers = _keep(offers, lambda it: it.get("measures"), "no worker for it measures its GPUs", hint)
+    return offers
+
+
 def _large_enough(offers: list[Offer], wishes: Wishes) -> list[Offer]:
     def fits(offer: Offer) -> bool:
         return bool(offer["gpus"] >= wishes.gpus and offer["cpus"] >= cpus and offer["ram_mb"] >= ram_mb)
@@ -150,31 +171,53 @@ def _large_enough(offers: list[Offer], wishes: Wishes) -> list[Offer]:
     sizes = sorted({(it["gpus"], it["cpus"], it["ram_mb"]) for it in offers}, reverse=True)[:3]
     have = "; ".join(resources_text(cpus, ram_mb, gpus) for gpus, cpus, ram_mb in sizes)
     detail = f"no worker for it has {resources_text(cpus, ram_mb, wishes.gpus)}"
-    later = " A GPU that its owner is using is offered again afterwards." * (wishes.gpus > sizes[0][0])
-    return _keep(offers, fits, detail, f"The largest have {have}.{later}")
+    has_reserve = any(it.get("keeps_reserve") for it in offers)
+    reserve = " That is without what they keep for runs with a GPU (capabilities.gpu_reserve)." * has_reserve
+    return _keep(offers, fits, detail, f"The largest have {have}.{reserve}")
 
 
 def _of_one_kind(offers: list[Offer], wishes: Wishes) -> list[Offer]:
-    """Prefers the type of the project's Python, then no container, then a network, and then the most workers."""
+    """Among the ready ones, prefers the project's Python, then no container, then a network, then the most workers."""
 
     def rank(offer: Offer) -> tuple[bool, bool, bool, int]:
         has_python = offer["type"] == wishes.type_of_python()
         return has_python, not offer["images"], bool(offer["network"]), workers[offer["type"], offer["architecture"]]
 
     workers = collections.Counter[tuple[str, str | None]]()
-    for offer in offers:
+    for offer in preferred(offers):
         workers[offer["type"], offer["architecture"]] += offer["workers"]
-    best = max(offers, key=rank)
+    best = max(preferred(offers), key=rank)
     return [it for it in offers if (it["type"], it["architecture"]) == (best["type"], best["architecture"])]
 
 
-def _resources(offers: list[Offer], wishes: Wishes) -> tuple[dict[str, Any], bool]:
+def _resources(offers: list[Offer], wishes: Wishes) -> tuple[dict[str, Any], str]:
     usual_cpus, usual_ram_mb = _USUAL[wishes.gpus > 0]
     cpus = wishes.cpus or min(usual_cpus, wishes.cpus_limit or usual_cpus)
     ram_mb = wishes.ram_mb or usual_ram_mb
     resources = _for_most_workers(offers, cpus, ram_mb)
-    is_reduced = resources != {"cpus": cpus, "ram_mb": ram_mb}
-    return resources | ({"gpus": wishes.gpus} if wishes.gpus else {}), is_reduced
+    reduced = "" if resources == {"cpus": cpus, "ram_mb": ram_mb} else "to fit the workers"
+    if not wishes.gpus:
+        return resources, reduced
+    if smaller := _to_start_at_once(offers, wishes, resources):
+        resources, reduced = smaller, "to start at once"
+    model = {"gpu_model": wishes.gpu_model} if wishes.gpu_model else {}
+    return {**resources, "gpus": wishes.gpus, **model}, reduced
+
+
+def _to_start_at_once(offers: list[Offer], wishes: Wishes, usual: dict[str, Any]) -> dict[str, Any] | None:
+    """Smaller defaults with which a run fits beside a free GPU. None if it fits as it is, or would get too little."""
+    sizes = []
+    for offer in (it for it in offers if it.get("free") and it["free"]["gpus"] >= wishes.gpus):
+        free, each = offer["free"], offer["gpu_reserve"]
+        # The other free GPUs keep their reserves.
+        left = {key: free[key] - each[key] * (free["gpus"] - wishes.gpus) for key in each}
+        cpus, ram_mb = min(usual["cpus"], left["millicpus"] / 1000), min(usual["ram_mb"], left["ram_mb"])
+        least_cpus = wishes.cpus or min(usual["cpus"], each["millicpus"] * wishes.gpus / 1000) or usual["cpus"]
+        least_ram_mb = wishes.ram_mb or min(usual["ram_mb"], each["ram_mb"] * wishes.gpus) or usual["ram_mb"]
+        if cpus >= least_cpus and ram_mb >= least_ram_mb:
+            sizes.append({"cpus": cpus, "ram_mb": ram_mb})
+    best = max(sizes, key=lambda it: it["cpus"] / usual["cpus"] + it["ram_mb"] / usual["ram_mb"], default=usual)
+    return None if best == usual else best
 
 
 def _for_most_workers(offers: list[Offer], cpus: float, ram_mb: int) -> dict[str, Any]:
@@ -199,7 +242,7 @@ def with_torch(placement: Placement, torch: Torch) -> Placement:
     allowed = [it for it in placement.offers if torch_builds.is_new_enough(Gpu.of(it), torch, platform)]
     resources = gpus.resources_for(torch, platform, placement.resources, None)
     if allowed != offers:
-        models = collections.Counter(it["gpu_model"] for it in offers for _ in range(it["workers"]))
+        models = collections.Counter(it["gpu_model"] for it in preferred(offers) for _ in range(it["workers"]))
         resources["gpu_model"] = models.most_common(1)[0][0]
         offers = [it for it in offers if it["gpu_model"] == resources["gpu_model"]]
     return placement._replace(offers=offers, resources=resources)
@@ -242,8 +285,10 @@ def timeout(placement: Placement, wanted: int | None, funds: Funds) -> Timeout:
     _check_money(placement, wanted or _TIMEOUT_SECS_MIN, funds)
     if wanted:
         return Timeout(wanted)
+    placement = placement._replace(offers=preferred(offers))
+    longest = [it["max_run_secs"] or math.inf for it in placement.offers]
     limits = [Timeout(_TIMEOUT_SECS), _limit(_median(longest), "the workers' limits")]
-    limits.append(_limit(_by_hours(offers), "the owners' hours"))
+    limits.append(_limit(_by_hours(placement.offers), "the owners' hours"))
     if funds.max_price is not None:
         limits.append(_limit(_bought(placement, funds.max_price), funds.max_price_text()))
     if funds.available is not None:

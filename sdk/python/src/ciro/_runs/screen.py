@@ -174,5 +174,11 @@ def duration_text(seconds: float) -> str:
     return "".join(f"{count}{unit}" for count, unit in parts if count) or "0s"
 
 
+def clock_text(moment: float) -> str:
+    """In local time, with the date unless that is today's."""
+    local = time.localtime(moment)
+    return time.strftime("%H:%M" if local[:3] == time.localtime()[:3] else "%Y-%m-%d %H:%M", local)
+
+
 def counted(count: float, noun: str) -> str:
     return f"{count:g} {noun}" + "s" * (count != 1)

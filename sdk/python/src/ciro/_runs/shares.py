@@ -43,10 +43,14 @@ def sentences(shares: Shares) -> list[str]:
     if own and (gpus or limit):
         told.append(f"you hold {_holding(own)}, and {f'your limit is {limit}' if limit else 'you have no limit'}")
     others = [it for it in shares["clients"] if it["held"]["gpus"] and it != own]
-    names = [f"{it['client'] or 'jobs without a token'} {it['held']['gpus']}" for it in others]
+    names = [f"{it['client'] or 'jobs without a token'} {it['held']['gpus']}{_load(it)}" for it in others]
     if own and names:
         told.append(f"GPUs of others: {', '.join(names[:10])}{', and more' * (len(names) > 10)}")
     return told
+
+
+def _load(share: Mapping[str, Any]) -> str:
+    return "" if share.get("gpu_percent") is None else f" ({share['gpu_percent']}% busy)"
 
 
 def _holding(share: Mapping[str, Any]) -> str:

@@ -18,9 +18,10 @@ from typing import IO
 from .._errors import CiroError
 from . import ages
 from .on_worker._ciro_run.names import some
-from .on_worker._ciro_run.plan import CHANGES, END, HOME, LEFT_OUT, LOG, PROJECT, TEMPORARY, is_private
+from .on_worker._ciro_run.plan import CHANGES, END, HOME, LEFT_OUT, LOG, PROJECT, TEMPORARY, UTILIZATION, is_private
 
 _HOME, _PARENT, TMP = "ciro-home", "ciro-parent", "ciro-tmp"
+SUMMARY = "ciro-utilization.json"
 _VAR_TMP = "var-tmp"
 _TEXT_BYTES_MAX = 16 << 10
 _NOT_ON_WINDOWS = re.compile(
@@ -121,9 +122,11 @@ def _local_name(parts: tuple[str, ...]) -> str | None:
     top, *rest = parts = tuple(map(for_windows, parts)) if os.name == "nt" else parts
     if parts == (CHANGES,):
         return CHANGES
+    if parts == (UTILIZATION,):
+        return SUMMARY
     if top == TEMPORARY and rest[1:]:
         name = "/".join([TMP, *rest[rest[0] != _VAR_TMP :]])
-    elif rest and top in (PROJECT, HOME) and parts != (PROJECT, LOG):
+    elif rest and top in (PROJECT, HOME) and parts not in ((PROJECT, LOG), (PROJECT, SUMMARY)):
         name = "/".join(rest if top == PROJECT else [_HOME, *rest])
     else:
         name = top if not rest and (top == LOG or top.startswith(".ciro-")) else "/".join([_PARENT, *parts])
@@ -135,7 +138,7 @@ def name_on_worker(parts: tuple[str, ...]) -> str | None:
     top, *rest = parts = tuple(map(from_windows, parts)) if os.name == "nt" else parts
     if parts == (CHANGES,):
         return CHANGES
-    if top == LOG or top.startswith(".ciro-") or any(map(is_private, parts)):
+    if top in (LOG, SUMMARY) or top.startswith(".ciro-") or any(map(is_private, parts)):
         return None
     temporary = [TEMPORARY, *rest] if rest[:1] == [_VAR_TMP] else [TEMPORARY, "tmp", *rest]
     return "/".join({_HOME: [HOME, *rest], _PARENT: rest, TMP: temporary}.get(top, [PROJECT, *parts]))

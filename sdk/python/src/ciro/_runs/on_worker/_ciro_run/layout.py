@@ -39,6 +39,7 @@ from .plan import (
     SHELL_SUFFIXES,
     SOURCE_SUFFIXES,
     TIMES,
+    UTILIZATION,
     Head,
     Plan,
 )
@@ -106,8 +107,8 @@ def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
 def _take_over(outputs: str) -> bool:
     """Removes the marks of an earlier attempt or run. Returns whether this job has not been here before."""
     job, mark = os.environ["CIRO_JOB_ID"], os.path.join(outputs, OWNER)
-    _remove(os.path.join(outputs, END))
-    _remove(os.path.join(outputs, LEFT_OUT))
+    for name in (END, LEFT_OUT, UTILIZATION):
+        _remove(os.path.join(outputs, name))
     with contextlib.suppress(OSError), open(mark) as file:
         if file.read() == job:
             return False

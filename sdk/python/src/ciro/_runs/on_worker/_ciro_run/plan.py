@@ -29,6 +29,8 @@ CHANGES = ".ciro-changes"
 OWNER = ".ciro-job"
 # An `End`. Without it, the files were saved while the command ran.
 END = ".ciro-end"
+# JSON: what the attempt has used. The worker adds it to the last save.
+UTILIZATION = ".ciro-utilization"
 # The worker names in it what an archive lacks.
 LEFT_OUT = "ciro-left-out.txt"
 # Beside `outputs`, and below it in a last save: `tmp` and `var-tmp`.
