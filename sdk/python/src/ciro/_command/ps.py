@@ -8,10 +8,11 @@ import time
 
 from .._amounts import Currency, currency_of
 from .._errors import ApiError, CiroError
-from .._runs import ending, shares, utilization
+from .._runs import shares, utilization
 from .._runs.directory import was_fetched
 from .._runs.follow import wait_text
 from .._runs.on_worker._ciro_run.names import some
+from .._runs.outcome import outcome_of
 from .._runs.run import Run, own_runs, time_of
 from .._runs.screen import clock_text, duration_text, say, size_text
 from .._transport import Transport
@@ -170,7 +171,7 @@ def _row(run: Run, currency: Currency, shows_use: bool) -> list[str]:
 
 def _state(run: Run) -> str:
     if run.has_ended:
-        return ending.outcome_of(run).word
+        return outcome_of(run).word
     if run.state != "pending":
         return "running, cannot save" if "save_failure" in run.job else "running"
     reason, waiting = run.job.get("reason"), "waiting to continue" if run.is_interrupted() else "waiting"
