@@ -2,8 +2,9 @@
 //!
 //! Forked processes, such as those of a data loader, share most of their pages, so the sum of their resident memory can
 //! be many times too high. Their proportional memory is exact, but slow to read. So that is read only as often as a small
-//! share of the time allows, and the resident memory bounds it in between.
+//! share of the time allows. In between, it follows each process's resident memory.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,8 @@ use crate::machine::cgroup;
 
 /// The pause after reading the proportional memory is this many times as long as that took.
 const PAUSE_FACTOR: u32 = 2_000;
+/// The same, if a process has started or ended since.
+const CHANGED_PAUSE_FACTOR: u32 = 200;
 
 /// The resident memory of all but the largest process that is too small to be worth the exact figure.
 const NEGLIGIBLE_MB: u64 = 64;
@@ -30,8 +33,18 @@ pub(in crate::executor) enum Subject {
 
 pub(super) struct Processes {
     subject: Subject,
+    /// By the ids of the processes.
+    readings: BTreeMap<i32, Reading>,
+    read_at: Instant,
+    read_in: Duration,
+    has_changed: bool,
+}
+
+/// A process that has started since the last reading counts as sharing all that it had when it was first seen.
+#[derive(Clone, Copy)]
+struct Reading {
     proportional_mb: u64,
-    next_reading: Instant,
+    resident_mb: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,7 +67,13 @@ impl Subject {
 
 impl Processes {
     pub fn new(subject: Subject) -> Self {
-        Self { subject, proportional_mb: 0, next_reading: clock::instant() }
+        Self {
+            subject,
+            readings: BTreeMap::new(),
+            read_at: clock::instant(),
+            read_in: Duration::ZERO,
+            has_changed: false,
+        }
     }
 
     /// `None` if the worker sees no process of the attempt.
@@ -83,11 +102,48 @@ impl Processes {
         if resident - largest <= NEGLIGIBLE_MB {
             return Some(resident);
         }
-        let began = clock::instant();
-        if began >= self.next_reading {
-            self.proportional_mb = members.iter().filter_map(|it| procfs::proportional_memory_mb(it.pid)).sum();
-            self.next_reading = began + began.elapsed() * PAUSE_FACTOR;
+        self.has_changed |=
+            members.len() != self.readings.len() || members.iter().any(|it| !self.readings.contains_key(&it.pid));
+        let factor = if self.has_changed { CHANGED_PAUSE_FACTOR } else { PAUSE_FACTOR };
+        if self.read_at.elapsed() >= self.read_in * factor {
+            self.read(members);
         }
-        Some(self.proportional_mb.clamp(largest, resident))
+        let sizes = members.iter().map(|it| (it.pid, it.memory_mb()));
+        Some(estimate_mb(&mut self.readings, sizes).clamp(largest, resident))
+    }
+
+    fn read(&mut self, members: &[Stat]) {
+        let reading = |it: &Stat| {
+            Some(Reading { proportional_mb: procfs::proportional_memory_mb(it.pid)?, resident_mb: it.memory_mb() })
+        };
+        self.read_at = clock::instant();
+        self.readings = members.iter().filter_map(|it| Some((it.pid, reading(it)?))).collect();
+        self.read_in = self.read_at.elapsed();
+        self.has_changed = false;
+    }
+}
+
+/// `resident` has the MiB of each live process. What one has gained since its reading is its own.
+fn estimate_mb(readings: &mut BTreeMap<i32, Reading>, resident: impl Iterator<Item = (i32, u64)>) -> u64 {
+    let before = std::mem::take(readings);
+    let mut sum = 0;
+    for (pid, resident_mb) in resident {
+        let reading = before.get(&pid).copied().unwrap_or(Reading { proportional_mb: 0, resident_mb });
+        readings.insert(pid, reading);
+        sum += (reading.proportional_mb + resident_mb).saturating_sub(reading.resident_mb);
+    }
+    sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_that_forked_processes_take_after_a_reading_counts_at_once() {
+        let mut readings =
+            BTreeMap::from_iter([1, 2].map(|pid| (pid, Reading { proportional_mb: 500, resident_mb: 1_000 })));
+        assert_eq!(estimate_mb(&mut readings, [(1, 1_000), (2, 1_800), (3, 1_000)].into_iter()), 1_800);
+        assert_eq!(estimate_mb(&mut readings, [(1, 1_000), (2, 1_800), (3, 1_800)].into_iter()), 2_600);
     }
 }
