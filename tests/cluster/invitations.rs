@@ -203,7 +203,7 @@ async fn a_client_learns_the_limits_and_prices_of_a_worker_as_soon_as_it_has_joi
         "workers": 1, "ready": true, "trusted": false, "cpus": 1, "architecture": std::env::consts::ARCH, "metered": true,
         "runs": false, "ssh": false,
         "hourly_prices": { "per_gpu": "0", "per_cpu": "7", "per_memory_gb": "0" }, "fixed_price": "2",
-        "cache_bytes": 3_u64 << 30, "checkpoint_bytes": 3_u64 << 30, "max_run_secs": 86_400, "secs_left": null,
+        "cache_bytes": 3_u64 << 30, "checkpoint_bytes": 3_u64 << 30, "max_run_secs": 604_800, "secs_left": null,
     });
     for (field, value) in expected.as_object().unwrap() {
         assert_eq!(sha256["offers"][0].get(field), Some(value), "{field} in {answer}");

@@ -38,7 +38,7 @@ impl Absence {
             Self::UsedByOwner { since } => {
                 format!("whose owner has been using the GPU since {}", json_format::time(since))
             }
-            Self::Paused => "which its owner has paused".to_owned(),
+            Self::Paused => "which its owner has paused, or which is outside its hours".to_owned(),
             Self::Unhealthy => "which is unhealthy".to_owned(),
             Self::Offline { since } => format!("which has been offline since {}", json_format::time(since)),
             Self::Draining => "which an operator has drained".to_owned(),

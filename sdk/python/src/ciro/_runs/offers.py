@@ -85,7 +85,7 @@ def gpu_text(offer: Mapping[str, Any]) -> str:
 
 
 def memory_text(mebibytes: float) -> str:
-    return f"{mebibytes / 1024:.3g} GiB" if mebibytes >= 1000 else f"{mebibytes:.0f} MiB"
+    return f"{float(f'{mebibytes / 1024:.3g}'):g} GiB" if mebibytes >= 1000 else f"{mebibytes:.0f} MiB"
 
 
 def gpu_memory_option(offer: Offer) -> str:
