@@ -74,7 +74,7 @@ pub fn routes(limits: &Limits) -> Vec<Route> {
         lists(),
         parts(),
         bulk::routes(),
-        vec![keyed::route(), results::route(), summary::route(), utilization::route()],
+        vec![keyed::route(), results::route(), summary::route(), utilization::route(), callback::check::route()],
         types::routes(),
     ]
     .concat()

@@ -89,6 +89,7 @@ pub use server::serve;
 pub use session::is_older as is_older_session;
 pub use tls::{Certificates, Error as CertificateError, Files as CertificateFiles};
 
+use ciro_base::egress;
 use ciro_base::soft_state::CallbackTries;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::gauges::Gauges;
@@ -240,6 +241,7 @@ struct Api {
     chain_reads: Pool,
     /// Questions to the leader about callbacks.
     callback_questions: Arc<Semaphore>,
+    callback_hosts: Arc<egress::Resolver>,
     contract: Arc<openapi::Contract>,
     job_summary: Arc<jobs::SummaryCache>,
     too_low: Arc<jobs::too_low::Cache>,
@@ -251,6 +253,7 @@ struct Api {
 
 impl Api {
     fn new(context: Context, tasks: Tasks, routes: &[route::Route]) -> Self {
+        let allows_private_callbacks = context.limits.submission_limits.callbacks.is_some_and(|it| it.allow_private);
         Self {
             connections: Pool::new("connections", context.limits.connections),
             submissions: Pool::new("submissions in progress", context.limits.submissions),
@@ -259,6 +262,7 @@ impl Api {
             downloads: Pool::new("downloads", context.limits.downloads),
             chain_reads: Pool::new("reads of the chain", context.limits.chain_reads),
             callback_questions: Arc::new(Semaphore::new(jobs::CALLBACK_QUESTIONS_MAX)),
+            callback_hosts: Arc::new(egress::Resolver::new(allows_private_callbacks)),
             contract: Arc::new(openapi::Contract::of(routes, &context.info.version, &context.limits)),
             job_summary: Arc::default(),
             too_low: Arc::default(),

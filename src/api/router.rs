@@ -465,7 +465,10 @@ mod tests {
     fn a_route_that_is_not_for_get_declares_that_it_writes() {
         let routes = crate::routes(&Limits::default());
         let reading = routes.iter().filter(|route| route.method != Method::GET && route.effect == Effect::Read);
-        assert_eq!(Vec::from_iter(reading.map(|route| route.path)), ["/jobs/{id}/compare", "/files/{sha256}/verify"]);
+        assert_eq!(
+            Vec::from_iter(reading.map(|route| route.path)),
+            ["/jobs/{id}/compare", "/callbacks/check", "/files/{sha256}/verify"]
+        );
     }
 
     #[test]

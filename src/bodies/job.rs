@@ -9,9 +9,9 @@ use ciro_domain::jobs::batches::Outdating;
 use ciro_domain::jobs::job::{Job, Source};
 use ciro_domain::state::archive::Archived;
 use ciro_domain::{JobState, State};
-use ciro_submission::RunDto;
 use ciro_submission::escalation::EscalationBody;
 use ciro_submission::sandbox::SandboxDto;
+use ciro_submission::{RunDto, SweepDto};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -197,6 +197,9 @@ pub struct JobBody {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub run: Option<RunDto>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub sweep: Option<SweepDto>,
     /// `allowed` or `required`. Absent if the job cannot be entered.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -392,6 +395,7 @@ impl JobBody {
             resumable: (!spec.is_resumable()).then_some(false),
             preemptible: spec.is_preemptible().then_some(true),
             run: spec.run_labels().map(RunDto::of),
+            sweep: spec.sweep().map(SweepDto::of),
             sandbox: spec.sandbox().map(SandboxDto::of),
             ssh: spec.ssh().map(ciro_domain::jobs::ssh::Ssh::as_str).map(str::to_owned),
             idle_timeout_secs: spec.idle_timeout_secs(),

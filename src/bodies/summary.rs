@@ -43,5 +43,9 @@ pub struct GroupBody {
     #[schema(format = "uuid")]
     pub example_id: String,
     pub example_name: Option<String>,
+    /// Present if the example is a run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub example_project: Option<String>,
     pub example_error: Option<ErrorBody>,
 }

@@ -188,6 +188,9 @@ fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, 
             let file = state.files().get(&key)?;
             return Some((file.size, Location::Stored(key, file)));
         }
+        if let Some((earlier, file)) = job.spec.inline_start().filter(|(_, file)| file.sha256 == sha256) {
+            return Some((file.size, Location::Parent(earlier)));
+        }
         let mut outputs = job.spec.output_parents().zip(job.spec.parent_outputs()?);
         let (parent, output) = outputs.find(|(_, output)| output.file.sha256 == sha256)?;
         Some((output.file.size, Location::Parent(parent)))

@@ -16,6 +16,7 @@ mod post;
 mod retry_schedule;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use std::future::pending;
 use std::sync::Arc;

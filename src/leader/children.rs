@@ -39,6 +39,7 @@ pub(super) async fn run(term: TermContext, tasks: Tasks) {
         while term.context.client.read(|state| duty.read_events(state)) {
             tokio::task::yield_now().await;
         }
+        term.context.client.read(|state| duty.note_arrived_saves(state));
         let is_done = duty.unchecked.is_empty();
         if let Err(error) = duty.step(&term, &tasks).await {
             debug!(%error, "jobs that wait for others were not changed, will be retried");
@@ -62,6 +63,8 @@ struct Children {
     blockers: BTreeMap<JobId, (usize, JobId)>,
     /// The size of `blockers` after children that left memory were last removed from it.
     blockers_kept: usize,
+    /// The children that wait for a last save. No event tells of its arrival.
+    awaiting_saves: BTreeSet<JobId>,
 }
 
 impl Children {
@@ -92,6 +95,11 @@ impl Children {
             self.blockers_kept = self.blockers.len();
         }
         !events.is_empty()
+    }
+
+    fn note_arrived_saves(&mut self, state: &State) {
+        let has_arrived = |id: &JobId| state.job(*id).is_none_or(|child| !state.awaits_last_save(child));
+        self.unchecked.extend(self.awaiting_saves.extract_if(.., has_arrived));
     }
 
     fn on_parent_changed(&mut self, state: &State, child: JobId, parent: JobId, new: JobState) {
@@ -160,6 +168,7 @@ impl Children {
                 verdict @ Verdict::Fail(..) => portion.fail_with_descendants(state, child, verdict),
                 // An update has submitted another job for the same work.
                 Verdict::Retry if state.batches().has_left(child, None) => {}
+                Verdict::Release if state.awaits_last_save(child) => _ = self.awaiting_saves.insert(id),
                 verdict => portion.due.push((Arc::clone(child), verdict)),
             }
         }

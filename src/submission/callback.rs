@@ -16,7 +16,11 @@ pub struct Callbacks {
 }
 
 /// The URL in its normal form. `rules` is `None` if callbacks are disabled.
-pub(super) fn check(url: Option<&str>, rules: Option<Callbacks>) -> Result<Option<Box<str>>, FieldError> {
+///
+/// # Errors
+///
+/// The URL is not valid, or not allowed.
+pub fn check(url: Option<&str>, rules: Option<Callbacks>) -> Result<Option<Box<str>>, FieldError> {
     let Some(text) = url else { return Ok(None) };
     let rules = rules.ok_or_else(|| {
         unavailable(
@@ -52,14 +56,34 @@ pub(super) fn check(url: Option<&str>, rules: Option<Callbacks>) -> Result<Optio
         );
     }
     if egress::refuses(&url, rules.allow_private) {
-        let hint = "Use a host on the public internet. For tests, an operator can set callbacks.allow_private.";
-        return refused("must not have a loopback, link-local or private address".to_owned(), hint);
+        return Err(not_public());
     }
     let spelt = url.as_str();
     if spelt.len() > URL_MAX {
         return refused(format!("must have at most {URL_MAX} characters after percent-encoding"), FORM);
     }
     Ok(Some(spelt.into()))
+}
+
+/// As [`check`], and it looks the host up, as the leader does before each post.
+///
+/// # Errors
+///
+/// The leader would not post to it now.
+pub async fn check_host(url: &str, rules: Option<Callbacks>, resolver: &egress::Resolver) -> Result<(), FieldError> {
+    let url = check(Some(url), rules)?.and_then(|url| Url::parse(&url).ok());
+    let Some(host) = url.as_ref().and_then(Url::domain) else { return Ok(()) };
+    match resolver.look_up(host.to_owned()).await {
+        Ok(_) => Ok(()),
+        Err(error) if egress::is_not_public(&*error) => Err(not_public()),
+        Err(_) => Err(invalid("callback_url", format!("callback_url has the host {host}, which the node cannot find"))),
+    }
+}
+
+fn not_public() -> FieldError {
+    let detail = "callback_url must not have a loopback, link-local or private address".to_owned();
+    let hint = "Use a host on the public internet, or ask the operator to set callbacks.allow_private.";
+    FieldError { hint: Some(hint), ..invalid("callback_url", detail) }
 }
 
 #[cfg(test)]

@@ -68,6 +68,9 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
     if let Some(run) = &submission.run {
         extensions.push(JobExtension::Run(run.checked()?.into()));
     }
+    if let Some(sweep) = &submission.sweep {
+        extensions.push(sweep.extension()?);
+    }
     if submission.idle_timeout_secs.is_some() {
         let secs = integer("idle_timeout_secs", submission.idle_timeout_secs, 1..=TIMEOUT_MAX_SECS.into(), 0)?;
         extensions.push(JobExtension::IdleTimeoutSecs(small(secs)));

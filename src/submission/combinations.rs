@@ -20,6 +20,10 @@ pub const RULES: &[Rule] = &[
     NOT_RESUMABLE.needs(SAVE_EVERY, "resumable cannot be false without save_every_secs"),
     RUN.needs(SAVE_EVERY, "run needs save_every_secs"),
     CONFIRMS_FETCH.needs(RUN, "confirms_fetch needs run"),
+    SWEEP.needs(RUN, "sweep needs run"),
+    STARTS_FROM.needs(RUN, "starts_from needs run"),
+    STARTS_FROM.excludes(RESUME_FROM, "starts_from cannot be combined with resume_from"),
+    STARTS_FROM.excludes(FAILED_PARENTS, "starts_from cannot be combined with allow_failed_parents"),
     IDLE_TIMEOUT.needs(RUN, "idle_timeout_secs needs run"),
     IDLE_TIMEOUT.needs(GPUS, "idle_timeout_secs needs resources.gpus"),
     PREEMPTIBLE
@@ -112,6 +116,9 @@ const RUN: Term = term("`run`", |job| job.run.is_some());
 const SAVE_GRACE: Term = term("`save_grace_secs`", |job| job.save_grace_secs.is_some());
 const SAVE_EVERY: Term = term("`save_every_secs`", |job| job.save_every_secs.is_some());
 const SSH: Term = term("`ssh`", |job| job.ssh.is_some());
+const STARTS_FROM: Term = term("`starts_from`", |job| job.starts_from.is_some());
+const FAILED_PARENTS: Term = term("`allow_failed_parents`", |job| job.allow_failed_parents == Some(true));
+const SWEEP: Term = term("`sweep`", |job| job.sweep.is_some());
 const TYPE_MODEL: Term = term("the type `model`", |job| job.r#type == models::TYPE);
 const WORKDIR: Term = term("`workdir`", |job| job.workdir.as_ref().is_some_and(|path| !path.is_empty()));
 
@@ -212,17 +219,25 @@ mod tests {
     /// For each rule in its order: a submission that breaks it first, and the field of the error.
     fn cases() -> Vec<(Value, &'static str)> {
         let claimed = json!([{"name": "claimed", "sha256": "ab".repeat(32), "size": 1}]);
+        let run = json!({"project": "a", "command": "a"});
         vec![
             (json!({"resume_from": {"sha256": "ab".repeat(32), "size": 1}}), "resume_from"),
             (json!({"save_grace_secs": 1}), "save_grace_secs"),
             (json!({"resumable": false}), "resumable"),
             (json!({"run": {"project": "a", "command": "b"}}), "run"),
             (json!({"confirms_fetch": true}), "confirms_fetch"),
-            (json!({"idle_timeout_secs": 1, "resources": {"gpus": 1}}), "idle_timeout_secs"),
+            (json!({"sweep": {"name": "a", "values": [["a=1"]]}}), "sweep"),
+            (json!({"starts_from": "a"}), "starts_from"),
             (
-                json!({"idle_timeout_secs": 1, "save_every_secs": 1, "run": {"project": "a", "command": "a"}}),
-                "idle_timeout_secs",
+                json!({"starts_from": "a", "resume_from": {"sha256": "", "size": 1}, "save_every_secs": 1, "run": run}),
+                "starts_from",
             ),
+            (
+                json!({"starts_from": "a", "allow_failed_parents": true, "save_every_secs": 1, "run": run}),
+                "starts_from",
+            ),
+            (json!({"idle_timeout_secs": 1, "resources": {"gpus": 1}}), "idle_timeout_secs"),
+            (json!({"idle_timeout_secs": 1, "save_every_secs": 1, "run": run}), "idle_timeout_secs"),
             (json!({"preemptible": true}), "preemptible"),
             (json!({"preemptible": true, "save_every_secs": 1, "resumable": false}), "preemptible"),
             (json!({"preemptible": true, "save_every_secs": 1, "deadline": "2100-01-01T00:00:00Z"}), "preemptible"),

@@ -7,7 +7,7 @@
 //! Deliberately absent: a check whether the deadline has passed. That depends on the clock and on whether the
 //! submission is a retry, so callers use [`ValidSubmission::deadline_ahead`] when they know.
 
-mod callback;
+pub mod callback;
 mod checkpoints;
 pub mod combinations;
 pub mod decode;
@@ -35,6 +35,7 @@ pub mod settlement;
 pub mod spec_file;
 mod ssh;
 pub mod stages;
+mod sweep;
 mod texts;
 mod trust;
 mod weights;
@@ -61,6 +62,7 @@ pub use requirements::{RequirementsDto, RetryDto};
 use requirements::{requirements, retry};
 pub use resources::ResourcesDto;
 pub use settlement::SettlementDto;
+pub use sweep::SweepDto;
 pub use texts::{address, price};
 use texts::{deadline, from_base64};
 pub use trust::{CheckDto, WorkersDto};
@@ -209,6 +211,11 @@ pub struct Submission {
     pub preemptible: Option<bool>,
     #[serde(default, deserialize_with = "decode::object")]
     pub run: Option<RunDto>,
+    #[serde(default, deserialize_with = "decode::object")]
+    pub sweep: Option<SweepDto>,
+    /// The id of an earlier run. This one waits until that has completed, and starts from its last files.
+    #[schema(format = "uuid")]
+    pub starts_from: Option<String>,
     /// The files of the run stay until POST /jobs/{id}/fetched confirms them. This has no effect without a token.
     pub confirms_fetch: Option<bool>,
     /// The run ends with the error timeout when all its GPUs have been idle for this long.

@@ -143,6 +143,10 @@ impl Submission {
             E::NotResumable => self.resumable = Some(false),
             E::Preemptible => self.preemptible = Some(true),
             E::Ssh(ssh) => self.ssh = Some(super::ssh::SshDto::of(*ssh)),
+            E::Sweep(sweep) => self.sweep = Some(super::SweepDto::of(sweep)),
+            E::StartsFrom(earlier) => self.starts_from = Some(earlier.to_string()),
+            E::SweepTally(_) => {}
+            E::ResumeFrom(_) if spec.starts_from().is_some() => {}
             E::ResumeFrom(file) => self.resume_from = Some(checkpoint_dto(*file)),
             E::Model(request) => self.add_model(request),
             E::ModelLimits(limits) => self.model_limits = Some(super::model::ModelLimitsDto::of(*limits)),

@@ -23,7 +23,9 @@ impl Submission {
             let AttachmentDto { output_of, outputs_of, .. } = file;
             output_of.iter_mut().chain(outputs_of.iter_mut().flatten())
         });
-        for name in self.after.iter_mut().flatten().chain(in_files).chain(&mut self.input_of) {
+        for name in
+            self.after.iter_mut().flatten().chain(in_files).chain(&mut self.input_of).chain(&mut self.starts_from)
+        {
             if let Some(id) = id_of(name) {
                 *name = id.to_string();
             }
@@ -49,15 +51,16 @@ pub(super) fn extensions(submission: &Submission) -> Result<Vec<JobExtension>, F
             format!("files must have at most {PARENTS_MAX} outputs: reduce them in two steps"),
         ));
     }
+    let earlier_run = ids("starts_from", &submission.starts_from)?.first().copied();
     let parents: BTreeSet<JobId> =
-        ids("after", submission.after.iter().flatten())?.into_iter().chain(of_outputs).collect();
+        ids("after", submission.after.iter().flatten())?.into_iter().chain(of_outputs).chain(earlier_run).collect();
     if parents.len() > PARENTS_MAX {
         return Err(invalid("after", format!("after and files together must name at most {PARENTS_MAX} jobs")));
     }
     let after = (!parents.is_empty()).then(|| JobExtension::After(parents.into_iter().collect()));
     let outputs = (!outputs.is_empty()).then_some(JobExtension::OutputsOf(outputs));
     let allowed = (submission.allow_failed_parents == Some(true)).then_some(JobExtension::AllowsFailedParents);
-    Ok([after, outputs, allowed].into_iter().flatten().collect())
+    Ok([after, outputs, allowed, earlier_run.map(JobExtension::StartsFrom)].into_iter().flatten().collect())
 }
 
 /// The input of a job with `input_of`, until its parent has completed.

@@ -70,6 +70,8 @@ fn submission(job: proto::Job) -> (Submission, Option<Vec<u8>>) {
         preemptible: job.preemptible,
         confirms_fetch: None,
         idle_timeout_secs: None,
+        sweep: None,
+        starts_from: None,
         sandbox: None,
         ssh: job.ssh.map(super::ssh::SshDto),
         run: job.run.map(|run| super::RunDto { project: run.project().to_owned(), command: run.command().to_owned() }),

@@ -35,7 +35,7 @@ const PUBLIC: &str = "
     input_of keep_warm_secs max_price max_price_factor metered model model_path name outputs policy priority redundancy
     map save_every_secs save_grace_secs settlement tags timeout_secs type workdir
     map_size.calls map_size.per_job stages.members stages.revision stages.tag
-    confirms_fetch idle_timeout_secs sandbox.directories sandbox.fresh_cache
+    confirms_fetch idle_timeout_secs sandbox.directories sandbox.fresh_cache starts_from sweep.name sweep.values
     check check.args check.budget check.deliver_unchecked check.hold_secs check.max_wrong check.type
     files.name files.output_of files.outputs_of files.sha256 files.size files.unpack files.uri
     input.sha256 input.size

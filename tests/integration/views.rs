@@ -185,7 +185,7 @@ async fn pages_are_complete_and_load_nothing_from_other_servers() {
     assert!(node.get("/docs").await.text.contains("id=\"invalid_field\""), "links of problem types lead to this page");
     let document = node.get("/openapi.json").await.body;
     assert_eq!(document["openapi"], "3.1.0");
-    assert_eq!(document["paths"].as_object().map(serde_json::Map::len), Some(131));
+    assert_eq!(document["paths"].as_object().map(serde_json::Map::len), Some(134));
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@
 //! Deliberately absent: the URL. It may contain a token, and everyone who can reach the API can read jobs.
 
 mod ask_leader;
+pub(super) mod check;
 
 use ciro_bodies::callback::CallbackBody;
 

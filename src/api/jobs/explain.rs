@@ -291,7 +291,7 @@ fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRoun
 fn notes_on_runs(glance: &JobView) -> String {
     let mut notes = progress(&glance.job);
     if let Some(size) = glance.copied {
-        let _ = write!(notes, "; a run has ended, and its output of {size} bytes is being copied: see GET /health");
+        let _ = write!(notes, "; a run has ended, and its output of {size} bytes is being copied into the cluster");
     }
     notes.extend(glance.trust_note.iter().chain(&glance.job.checkpoint_warnings()).map(|note| format!("; {note}")));
     let job = &glance.job;
@@ -327,7 +327,11 @@ fn why(job: &Job) -> (&'static str, String) {
         JobState::Failed if job.attempt == 0 => format!("the job failed before it could run{error}"),
         JobState::Failed if job.attempt == 1 => format!("the job failed after 1 attempt{error}"),
         JobState::Failed => format!("the job failed after {}{error}", counted(job.attempt, "attempt")),
-        JobState::Cancelled => format!("the job was cancelled{error}"),
+        JobState::Cancelled => match job.error.as_ref().map(|error| error.detail.as_str()) {
+            None | Some("") => "the job was cancelled".to_owned(),
+            Some(reason) if reason.starts_with("cancelled ") => format!("the job was {reason}"),
+            Some(reason) => format!("the job was cancelled: {reason}"),
+        },
     };
     (job.state.as_str(), detail)
 }

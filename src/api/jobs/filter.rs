@@ -40,7 +40,7 @@ pub(super) fn params() -> [Param; 22] {
         Param::new(
             "search",
             Kind::Text(1_024),
-            "Only jobs with this text in their name, or with this tag, type or short id.",
+            "Only jobs with this text in their name, project, command or values, or with this tag, type or short id.",
         ),
         Param::new("reason", Kind::Name, "Only jobs that wait for this reason, as in their explanation."),
         Param::new("pipeline", Kind::JobId, "Only jobs in memory that are in the pipeline of this job."),
@@ -225,7 +225,10 @@ pub(super) fn is_given(request: &Request) -> bool {
 }
 
 fn finds(job: &Job, text: &String) -> bool {
-    crate::search::has_part(job.spec.name(), text) || job.spec.kind == *text || job.spec.tags.contains(text)
+    let of_run = job.spec.run_labels().into_iter().flat_map(|labels| [&labels.project, &labels.command]);
+    let values = job.spec.sweep().into_iter().flat_map(|sweep| sweep.values.iter().flatten());
+    let mut texts = of_run.chain(values).map(String::as_str).chain(job.spec.name());
+    texts.any(|it| crate::search::has_part(Some(it), text)) || job.spec.kind == *text || job.spec.tags.contains(text)
 }
 
 /// Whether the job has this client address, or was submitted with a token of the client with this name.

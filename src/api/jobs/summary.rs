@@ -62,6 +62,7 @@ impl<'a> Groups<'a> {
             oldest_at: json_format::time(at),
             example_id: id.to_string(),
             example_name: state.job(id).and_then(|job| job.spec.name()).map(str::to_owned),
+            example_project: state.job(id).and_then(|job| job.spec.run_labels()).map(|labels| labels.project.clone()),
             example_error: state.job(id).and_then(|job| job.error.as_deref()).map(ErrorBody::of),
         };
         groups.into_iter().take(GROUPS_MAX).map(body).collect()

@@ -42,6 +42,9 @@ const ENVIRONMENT_MARKS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
 /// The directory of a run's project.
 pub const PROJECT: &str = "project";
 
+/// In a run with several commands, it has a directory for each, which is laid out like a run of its own.
+const PARTS: &str = "ciro-parts";
+
 /// Has a directory for each of a run's temporary ones, in its last save.
 pub const TEMPORARY: &str = ".ciro-temporary";
 
@@ -182,7 +185,7 @@ impl<'a> Filter<'a> {
     fn is_unsaved_path(&self, name: &Path) -> bool {
         let Ok(below) = name.strip_prefix(TEMPORARY) else {
             let is_replaced = name == Path::new(CHANGES) && self.changes.is_some();
-            return name == Path::new(SENT) || is_replaced || CACHES.iter().any(|cache| name.starts_with(cache));
+            return name == Path::new(SENT) || is_replaced || is_in_cache(name);
         };
         self.temporary != Temporary::Kept || below.iter().nth(1).is_some_and(is_cache)
     }
@@ -201,6 +204,11 @@ fn is_derived(directory: &File, above: &Path, name: &OsStr) -> bool {
     let has = |mark: &&str| fstatat(directory, &Path::new(name).join(mark), AtFlags::AT_SYMLINK_NOFOLLOW).is_ok();
     let is_top = above == Path::new(TEMPORARY) || (above == Path::new("") && (name == PROJECT || name == "home"));
     DERIVED.iter().any(|derived| name == *derived) || (!is_top && ENVIRONMENT_MARKS.iter().any(has))
+}
+
+fn is_in_cache(name: &Path) -> bool {
+    let below_part = name.strip_prefix(PARTS).map(|rest| rest.iter().skip(1).collect::<PathBuf>());
+    CACHES.iter().any(|cache| below_part.as_deref().unwrap_or(name).starts_with(cache))
 }
 
 fn is_cache(name: &OsStr) -> bool {

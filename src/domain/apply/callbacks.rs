@@ -1,23 +1,31 @@
 //! Callbacks: creation when a job ends, and their outcome.
 //!
-//! A callback is created by the record that ends the job, so none is missing. It is removed when the leader reports
-//! its outcome, or when too many are waiting.
+//! A callback is created by the record that ends the job, so none is missing. The runs of a
+//! [sweep](crate::jobs::project_run::sweep) share one. It is removed when the leader reports its outcome, or when too many
+//! are waiting.
 
 use std::sync::Arc;
 
 use super::{Applier, cut_to};
+use crate::basics::feature_level::LEVEL_9;
 use crate::basics::ids::JobId;
 use crate::command::{Applied, Reply};
 use crate::jobs::callback::{
-    Callback, CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback, ResultSummary,
+    Callback, CallbackOutcome, DETAIL_MAX, OUTPUT_MAX, OVERFLOW, PendingCallback, ResultSummary, Subject,
 };
 use crate::jobs::job::{Job, JobError, JobState};
+use crate::jobs::project_run::sweep::Tally;
 use crate::journal::Event;
 
 impl Applier<'_> {
     /// Creates the callback of a job that has just ended, if it has a callback URL.
     pub(super) fn create_callback(&mut self, id: JobId) {
-        let Some(notice) = self.notice(id).map(Arc::new) else { return };
+        let Some(mut notice) = self.notice(id) else { return };
+        if self.state.level >= LEVEL_9 {
+            let Some(subject) = self.subject(id) else { return };
+            notice.subject = Some(subject);
+        }
+        let notice = Arc::new(notice);
         let (event, at) = (notice.event, notice.ended_at);
         let noted = self.change(id, |job| job.callback = Some(Box::new(Callback { event, at, called: None })));
         if noted.is_err() {
@@ -26,6 +34,21 @@ impl Applier<'_> {
         self.touched.notices.insert(event);
         self.state.callbacks.add(Arc::clone(&notice));
         self.displace(&notice);
+    }
+
+    /// `None` if the job has left its callback to another run of its sweep.
+    fn subject(&mut self, id: JobId) -> Option<Subject> {
+        let job = Arc::clone(self.state.job(id)?);
+        let Some((sweep, group)) = job.spec.sweep().zip(job.callback_group()) else {
+            return Some(if job.spec.is_run() { Subject::Run(job.label()) } else { Subject::Job(job.label()) });
+        };
+        let mut tally = Tally::of_one(job.state);
+        self.change(id, |job| tally = tally.plus(job.spec.take_tally())).ok()?;
+        let Some(other) = self.state.unfinished_run_of(group) else {
+            return Some(Subject::Sweep(sweep.name.clone(), tally));
+        };
+        self.change(other, |job| job.spec.add_tally(tally)).ok()?;
+        None
     }
 
     fn notice(&self, id: JobId) -> Option<PendingCallback> {
@@ -48,6 +71,7 @@ impl Applier<'_> {
             ended_at: self.state.now,
             result: self.result_summary(job),
             error: error(job),
+            subject: None,
         })
     }
 

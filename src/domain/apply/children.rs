@@ -11,6 +11,7 @@ use crate::jobs::dependencies::{ChildCommand, EndedParent, PARENT_FAILED, PARENT
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, Job, JobError, JobState};
 use crate::jobs::messages::Submit;
+use crate::jobs::project_run::next_step::Start;
 
 impl Applier<'_> {
     /// Fails unless the cluster has all parents of a new job. The job of another owner counts as unknown.
@@ -83,7 +84,13 @@ impl Applier<'_> {
 
             ChildCommand::Fail { parent, state: Some(state), .. } => {
                 let ended = if state == JobState::Cancelled { "was cancelled" } else { "has failed" };
-                self.fail_child(id, PARENT_FAILED, format!("job {parent}, which this job waited for, {ended}"))
+                let detail = match child.spec.starts_from().and_then(|earlier| self.state.job(earlier)) {
+                    Some(earlier) if earlier.id == parent => {
+                        format!("{}, whose files it needs, {ended}", earlier.label())
+                    }
+                    _ => format!("job {parent}, which this job waited for, {ended}"),
+                };
+                self.fail_child(id, PARENT_FAILED, detail)
             }
             ChildCommand::Fail { parent, state: None, .. } => {
                 self.fail_child(id, PARENT_LOST, format!("job {parent}, which this job waited for, is not known"))
@@ -118,9 +125,25 @@ impl Applier<'_> {
         let has_failed = |parent: &JobId| self.job(*parent).is_ok_and(|parent| parent.state != JobState::Completed);
         let failed: Box<[JobId]> = child.spec.parents().iter().copied().filter(has_failed).collect();
         let failed = (self.state.level >= LEVEL_7 && !failed.is_empty()).then_some(JobExtension::FailedParents(failed));
+        let mut spec = child.spec.clone();
+        match self.state.start_of(child) {
+            None => spec.release(outputs),
+            Some(Start::From { archive, is_trusted }) => {
+                spec.release(&[outputs, &[archive]].concat());
+                if archive.is_stored {
+                    spec.set_extension(JobExtension::ResumeFrom(archive.file));
+                    self.note_split_start(child.source, &mut spec);
+                }
+                if !is_trusted {
+                    spec.set_extension(JobExtension::UntrustedInputs);
+                }
+            }
+            Some(Start::Later) => return Err(Rejection::Invalid(format!("job {id} waits for a last save"))),
+            Some(Start::Never(code, detail)) => return self.fail_child(id, code, detail),
+        }
         let now = self.state.now;
         self.change(id, |job| {
-            job.spec.release(outputs);
+            job.spec = spec;
             mark.into_iter().chain(failed).for_each(|mark| job.spec.set_extension(mark));
             (job.queued_at, job.next_attempt_at, job.error) = (now, now, None);
         })

@@ -38,7 +38,7 @@ impl State {
             absorb(&mut hash, &mut buffer, &(id, self.kafka.letter(*id)));
         }
         for event in &touched.notices {
-            absorb(&mut hash, &mut buffer, &(event, self.callbacks.notice(*event)));
+            self.absorb_callback(&mut hash, &mut buffer, *event);
         }
         for id in &touched.settlements {
             absorb(&mut hash, &mut buffer, &(id, self.chain.settlement(*id)));
@@ -185,6 +185,14 @@ impl State {
                 buffer,
                 &(key, list.map(|it| (it.revision, it.is_open, it.digest, it.entry_bytes, &it.stages))),
             );
+        }
+    }
+
+    fn absorb_callback(&self, hash: &mut Hasher, buffer: &mut Vec<u8>, event: u64) {
+        let notice = self.callbacks.notice(event);
+        absorb(hash, buffer, &(event, notice));
+        if let Some(subject) = notice.and_then(|notice| notice.subject.as_ref()) {
+            absorb(hash, buffer, subject);
         }
     }
 

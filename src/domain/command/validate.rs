@@ -297,6 +297,9 @@ fn spec(spec: &JobSpec) -> CheckResult {
     ensure(spec.secret_names().is_empty() == spec.secrets_file().is_none(), || "secrets are not stored".to_owned())?;
     let is_parent = |job| spec.parents().binary_search(&job).is_ok();
     ensure(spec.output_parents().all(is_parent), || "an output is not that of a parent".to_owned())?;
+    let has_one_start = spec.is_run() && spec.resume_from().is_none() && !spec.allows_failed_parents();
+    let may_start_from = |earlier| is_parent(earlier) && has_one_start;
+    ensure(spec.starts_from().is_none_or(may_start_from), || "the job cannot start from that run".to_owned())?;
     let awaits_input = spec.input.uri.as_deref() == Some(crate::jobs::dependencies::INPUT_URI);
     ensure(awaits_input == spec.input_parent().is_some(), || "the input is not that of its parent".to_owned())?;
 
@@ -352,6 +355,8 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
         JobExtension::ConfirmsFetch | JobExtension::LastSaves(_) | JobExtension::FilesReleased(_) => true,
         JobExtension::MayBeMetered | JobExtension::MeteredByAward => true,
         JobExtension::Run(labels) => labels.is_valid(),
+        JobExtension::Sweep(sweep) => sweep.is_valid(),
+        JobExtension::SweepTally(_) | JobExtension::StartsFrom(_) => true,
         JobExtension::Sandbox(needs) => needs.is_valid(),
         JobExtension::AllowsFailedParents | JobExtension::ExitIsFinal | JobExtension::CallsNotes(_) => true,
         JobExtension::Workers(choice) => choice.only.len().max(choice.except.len()) <= NAMED_MAX,

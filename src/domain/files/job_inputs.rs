@@ -125,7 +125,7 @@ impl JobSpec {
             .chain(self.shared().iter().filter(|item| self.uri_of(item).is_none()))
             .map(|attachment| attachment.file)
             .chain(outputs.map(|output| output.file));
-        input.into_iter().chain(files).chain(self.secrets_file()).chain(self.start_checkpoint())
+        input.into_iter().chain(files).chain(self.secrets_file()).chain(self.stored_start())
     }
 
     /// The time for the job's image, and for its files on the slowest link, in milliseconds.

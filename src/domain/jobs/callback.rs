@@ -22,6 +22,7 @@ use crate::basics::cow_map::{Map, Set};
 use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::jobs::job::{JobError, JobState};
+use crate::jobs::project_run::sweep::Tally;
 
 /// Maximum size of an output that a callback includes. For larger ones it has only the digest.
 pub const OUTPUT_MAX: usize = 4 << 10;
@@ -32,7 +33,7 @@ pub const DETAIL_MAX: usize = 1 << 10;
 /// Code of a callback that was given up because too many were waiting.
 pub const OVERFLOW: &str = "too_many_waiting";
 
-/// Bytes that a callback counts for, besides its texts.
+/// Bytes that a callback counts for, with its subject, and besides its other texts.
 const NOTICE_BYTES: usize = 512;
 
 /// The data that a receiver gets about the end of a job.
@@ -55,6 +56,17 @@ pub struct PendingCallback {
     pub result: Option<ResultSummary>,
     /// Only for a job that did not complete.
     pub error: Option<JobError>,
+    /// From feature level 9 on. Snapshots have it in a section of its own.
+    #[serde(skip)]
+    pub subject: Option<Subject>,
+}
+
+/// What has ended, with its name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Subject {
+    Job(String),
+    Run(String),
+    Sweep(String, Tally),
 }
 
 /// The result of a completed job.
@@ -156,6 +168,16 @@ impl Callbacks {
         let mut callbacks = Self::default();
         waiting.iter().for_each(|(_, notice)| callbacks.add(Arc::clone(notice)));
         callbacks
+    }
+
+    pub(crate) fn subjects(&self) -> impl Iterator<Item = (u64, &Subject)> {
+        self.iter().filter_map(|notice| Some((notice.event, notice.subject.as_ref()?)))
+    }
+
+    /// `None` if no such callback waits.
+    pub(crate) fn set_subject(&mut self, event: u64, subject: Subject) -> Option<()> {
+        Arc::make_mut(self.waiting.get_mut(&event)?).subject = Some(subject);
+        Some(())
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<PendingCallback>> {

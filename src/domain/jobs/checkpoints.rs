@@ -179,6 +179,10 @@ impl JobSpec {
 
     /// The archive that the next attempt finds in `outputs`.
     pub fn start_checkpoint(&self) -> Option<FileRef> {
+        self.stored_start().or(self.inline_start().map(|(_, file)| file))
+    }
+
+    pub(crate) fn stored_start(&self) -> Option<FileRef> {
         self.usable_checkpoints().next().map(|checkpoint| checkpoint.file).or(self.resume_from())
     }
 }

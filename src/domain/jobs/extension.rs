@@ -29,6 +29,7 @@ use crate::jobs::checkpoints::history::Notes;
 use crate::jobs::cuda::{CudaNeeds, Version};
 use crate::jobs::models::{ModelDetails, ModelLimits, ModelPath, ModelRequest, Models};
 use crate::jobs::project_run::last_save::LastSave;
+use crate::jobs::project_run::sweep::{Sweep, Tally};
 use crate::jobs::project_run::unfetched::Release;
 use crate::jobs::project_run::{Labels, Unsaved};
 use crate::money::hourly::HourlyPart;
@@ -185,6 +186,11 @@ pub enum JobExtension {
     MeteredByAward,
     /// See [`JobSpec::idle_timeout_secs`](crate::JobSpec::idle_timeout_secs).
     IdleTimeoutSecs(u32),
+    Sweep(Box<Sweep>),
+    /// The runs of its sweep that have ended, and have left their callback to this one.
+    SweepTally(Tally),
+    /// See [`next_step`](crate::jobs::project_run::next_step).
+    StartsFrom(JobId),
 }
 
 /// Who adds an extension to a job.
@@ -210,9 +216,7 @@ impl JobExtension {
             Self::Resources(_) | Self::GpuModel(_) => ("resources", EXTENSIONS, Client),
             Self::Container(_) => ("image", EXTENSIONS, Client),
             Self::After(_) => ("after", EXTENSIONS, Client),
-            Self::OutputsOf(all) if all.iter().any(OutputsOf::is_input) => ("input_of", MARKET, Client),
-            Self::OutputsOf(all) if all.iter().any(|of| of.jobs.is_empty()) => ("files", MARKET, Client),
-            Self::OutputsOf(_) => ("files", EXTENSIONS, Client),
+            Self::OutputsOf(all) => declaration_of_outputs(all),
             Self::Released(_) => ("after", EXTENSIONS, Apply),
             Self::EndedParents(_) => ("after", MARKET, Node),
             Self::Workers(_) => ("requirements.workers", MARKET, Client),
@@ -263,11 +267,13 @@ impl JobExtension {
             Self::Ssh(_) => ("ssh", RUNS, Client),
             Self::Preemptible => ("preemptible", RUNS, Client),
             Self::ConfirmsFetch => ("confirms_fetch", LEVEL_9, Client),
-            Self::LastSaves(_) | Self::FilesReleased(_) => ("run", LEVEL_9, Apply),
+            Self::LastSaves(_) | Self::FilesReleased(_) | Self::SweepTally(_) => ("run", LEVEL_9, Apply),
             Self::Sandbox(_) => ("sandbox", LEVEL_9, Client),
             Self::MayBeMetered => ("metered", LEVEL_9, Node),
             Self::MeteredByAward => ("metered", LEVEL_9, Apply),
             Self::IdleTimeoutSecs(_) => ("idle_timeout_secs", LEVEL_9, Client),
+            Self::Sweep(_) => ("sweep", LEVEL_9, Client),
+            Self::StartsFrom(_) => ("starts_from", LEVEL_9, Client),
         }
     }
 
@@ -322,8 +328,18 @@ impl JobExtension {
             Self::LastSaves(all) => all.iter().map(LastSave::client_bytes).sum(),
             Self::ConfirmsFetch | Self::FilesReleased(_) | Self::MayBeMetered | Self::MeteredByAward => 0,
             Self::Sandbox(needs) => needs.directories.iter().map(text).sum(),
+            Self::Sweep(sweep) => sweep.text_bytes(),
+            Self::SweepTally(_) | Self::StartsFrom(_) => 0,
         }
     }
+}
+
+fn declaration_of_outputs(all: &[OutputsOf]) -> (&'static str, u32, Origin) {
+    if all.iter().any(OutputsOf::is_input) {
+        return ("input_of", MARKET, Client);
+    }
+    let has_empty_directory = all.iter().any(|of| of.jobs.is_empty());
+    ("files", if has_empty_directory { MARKET } else { EXTENSIONS }, Client)
 }
 
 impl Extension for JobExtension {

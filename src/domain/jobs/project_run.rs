@@ -5,6 +5,8 @@
 //! its files, and makes a [`last_save`] at every end. Its files stay while they are [`unfetched`].
 
 pub mod last_save;
+pub mod next_step;
+pub mod sweep;
 pub mod unfetched;
 
 use serde::{Deserialize, Serialize};

@@ -26,6 +26,7 @@ use crate::basics::time::Timestamp;
 use crate::files::{self, FileKey};
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Job, JobSpec, JobState, Outcome, Source};
+use crate::jobs::project_run::sweep::Group;
 use crate::jobs::resources::Resources;
 use crate::jobs::run::Run;
 use crate::market::auction::PackedEvidence;
@@ -70,6 +71,8 @@ pub(crate) struct Index {
     pub(crate) finished: Set<(Timestamp, JobId)>,
     /// The finished jobs that [stay in memory](Job::is_pinned). They count in no limit for finished jobs.
     pub(crate) pinned: Set<(files::Owner, JobId)>,
+    /// The unfinished runs of sweeps that call back.
+    pub(crate) calling_sweeps: Set<(Group, JobId)>,
     /// Finished jobs that still have award evidence.
     pub(crate) evidenced: Set<(Timestamp, JobId)>,
     pub(crate) evidence_bytes: usize,
@@ -112,6 +115,7 @@ pub(crate) struct IndexEntries {
     deadline: Option<(Timestamp, JobId)>,
     finished: Option<(Timestamp, JobId)>,
     pinned: Option<(files::Owner, JobId)>,
+    calling_sweep: Option<(Group, JobId)>,
     evidenced: Option<(Timestamp, JobId)>,
     evidence: usize,
     bytes: usize,
@@ -150,6 +154,7 @@ impl IndexEntries {
             deadline: job.spec.deadline.filter(|_| awaits_result).map(|deadline| (deadline, job.id)),
             finished,
             pinned: is_pinned.then(|| (files::Owner::of(job.source), job.id)),
+            calling_sweep: job.callback_group().filter(|_| !is_final).map(|group| (group, job.id)),
             evidenced: finished.filter(|_| job.runs.iter().any(|run| run.award.evidence.is_some())),
             evidence: if is_final { job.runs.iter().map(evidence).sum() } else { 0 },
             bytes: if is_pinned { 0 } else { weight(job) },
@@ -243,6 +248,7 @@ impl Index {
         swap(&mut self.deadlines, was.and_then(|f| f.deadline), is.and_then(|f| f.deadline));
         swap(&mut self.finished, was.and_then(|f| f.finished), is.and_then(|f| f.finished));
         swap(&mut self.pinned, was.and_then(|f| f.pinned), is.and_then(|f| f.pinned));
+        swap(&mut self.calling_sweeps, was.and_then(|f| f.calling_sweep), is.and_then(|f| f.calling_sweep));
         swap(&mut self.evidenced, was.and_then(|f| f.evidenced), is.and_then(|f| f.evidenced));
         swap(&mut self.active, active(was), active(is));
         swap(&mut self.stalled, was.and_then(|f| f.stalled), is.and_then(|f| f.stalled));

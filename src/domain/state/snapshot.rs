@@ -26,6 +26,7 @@ mod ledger;
 mod people;
 mod section;
 mod stream;
+mod subjects;
 mod trust;
 
 use std::collections::BTreeMap;
@@ -199,6 +200,9 @@ impl State {
             access::write_shares(&self.access, &mut writer)?;
             access::write_refused_keys(&self.access.refused_keys, &mut writer)?;
         }
+        if self.format() >= FORMAT {
+            subjects::write(&self.callbacks, &mut writer)?;
+        }
         writer.end()
     }
 
@@ -251,7 +255,7 @@ impl State {
         let ballots = reader.map(Section::Ballots, head.ballots, ballot_of)?;
         let letters = reader.map(Section::Letters, head.letters, |dead: QueuedDeadLetter| (dead.id, dead))?;
         let chain = read_chain(&mut reader, head.chain, head.chain_items, &jobs)?;
-        let notices = reader.map(Section::Notices, head.notices, |it: Arc<PendingCallback>| (it.event, it))?;
+        let mut callbacks = read_callbacks(&mut reader, head.notices)?;
         let [last, dropped, removed, count] = head.archive;
         let segments = reader.map(Section::Segments, count, |of: Arc<Segment>| (of.number, of))?;
         let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
@@ -259,7 +263,7 @@ impl State {
         let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
         let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
         let (mut ledger, lots, files, mut access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
-        let batches = read_last(reader, layout, &mut ledger, &mut access)?;
+        let batches = read_last(reader, layout, &mut ledger, &mut access, &mut callbacks)?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
         let idempotency_keys =
@@ -295,7 +299,7 @@ impl State {
             journal,
             kafka: Kafka::from_parts(head.kafka_cluster, head.intake, head.published, letters, epochs),
             chain,
-            callbacks: Callbacks::from_parts(notices),
+            callbacks,
             members: head.members,
             access,
             archive,
@@ -399,6 +403,7 @@ fn read_last<R: Read>(
     layout: u32,
     ledger: &mut Ledger,
     access: &mut Access,
+    callbacks: &mut Callbacks,
 ) -> Result<Batches, Error> {
     let mut batches = if layout >= OFFERS_VERSION { batches::read_marks(&mut reader)? } else { Default::default() };
     if layout >= PEOPLE_VERSION {
@@ -409,7 +414,14 @@ fn read_last<R: Read>(
         access.shares = access::read_shares(&mut reader)?;
         access.refused_keys = access::read_refused_keys(&mut reader)?;
     }
+    if layout >= FORMAT {
+        subjects::read(&mut reader, callbacks)?;
+    }
     reader.end().map(|()| batches)
+}
+
+fn read_callbacks<R: Read>(reader: &mut Reader<'_, R>, count: u64) -> Result<Callbacks, Error> {
+    reader.map(Section::Notices, count, |it: Arc<PendingCallback>| (it.event, it)).map(Callbacks::from_parts)
 }
 
 fn read_chain<R: Read>(

@@ -299,7 +299,8 @@ fn check_callbacks(state: &State) {
     for (id, job) in state.jobs.iter() {
         let wanted = job.spec.callback_url.is_some();
         assert!(wanted || job.callback.is_none(), "{id} calls back unasked");
-        assert!(!wanted || !job.state.is_final() || job.callback.is_some(), "{id} ended and leaves no notice");
+        let is_due = wanted && job.state.is_final() && job.spec.sweep().is_none();
+        assert!(!is_due || job.callback.is_some(), "{id} ended and leaves no notice");
         if let Some(callback) = &job.callback {
             assert_eq!(callbacks.notice(callback.event).is_some(), callback.called.is_none(), "{id}: {callback:?}");
         }

@@ -9,6 +9,7 @@ use crate::jobs::container::{Container, ImageOptions};
 use crate::jobs::dependencies::OutputsOf;
 use crate::jobs::extension::{JobExtension, WorkerExtension};
 use crate::jobs::models::{ModelPath, ModelRequest};
+use crate::jobs::project_run::sweep::Sweep;
 use crate::jobs::resources::Resources;
 use crate::testing::fixtures;
 use crate::trust::WorkerChoice;
@@ -49,6 +50,8 @@ fn options(is_other: bool) -> Vec<Vec<JobExtension>> {
         vec![E::ImageOptions(ImageOptions::default().into())],
         vec![E::After([job(1)].into()), E::OutputsOf([outputs].into())],
         vec![E::AllowsFailedParents],
+        vec![E::StartsFrom(job(1)), E::Sweep(Sweep { name: name.clone(), values: vec![] }.into())],
+        vec![E::SweepTally(Default::default())],
         vec![E::Workers(WorkerChoice { trusted: is_other, only: vec![], except: vec![worker(2)] }.into())],
         vec![E::Check(Box::default()), E::Checking(Checking { needs_trusted: is_other, ..Checking::default() }.into())],
         vec![E::CheckOf(check_of.into())],

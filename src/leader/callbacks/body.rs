@@ -17,6 +17,7 @@ use crate::event_id;
 struct Body<'a> {
     event_id: String,
     event: String,
+    text: String,
     job: Job<'a>,
     result: Option<Outcome>,
 }
@@ -61,6 +62,7 @@ pub(super) fn document(network: &str, notice: &PendingCallback) -> Vec<u8> {
     let body = Body {
         event_id: event_id(network, notice.event),
         event: kind(notice),
+        text: super::text::of(notice),
         job: Job {
             id: notice.job.to_string(),
             r#type: &notice.kind,
@@ -147,6 +149,7 @@ mod tests {
                 duration_ms: 12,
             }),
             error: None,
+            subject: None,
         }
     }
 
@@ -156,6 +159,7 @@ mod tests {
         let expected = json!({
             "event_id": "ciro-17",
             "event": "job.completed",
+            "text": format!("The job `{}` has completed.", JobId([7; 16])),
             "job": {
                 "id": JobId([7; 16]).to_string(), "type": "sha256", "state": "completed", "attempt": 2,
                 "worker_id": PeerId([1; 32]).to_string(), "tags": ["nightly"],

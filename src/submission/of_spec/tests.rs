@@ -131,6 +131,8 @@ fn work_options(random: &mut Random) -> Value {
         "ssh": random.one_of([json!("allowed"), json!("required")]),
         "run": {"project": random.value("[a-zé /]{1,20}"), "command": random.value("[a-z \n]{1,20}")},
         "confirms_fetch": random.flag(),
+        "sweep": {"name": random.value("[a-zé]{1,20}"), "values": [[random.value("[a-z]{1,5}=[a-zé ]{0,9}")]]},
+        "starts_from": "00000000-0000-0000-0000-000000000001",
         "idle_timeout_secs": random.value(1..999),
         "sandbox": {"directories": [random.value("/[a-zé ]{1,9}")], "fresh_cache": random.flag()},
         "keep_warm_secs": random.value(1..999),

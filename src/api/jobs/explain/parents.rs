@@ -20,7 +20,12 @@ pub(super) fn awaited(state: &State, job: &Job) -> Awaited {
         r#type: it.spec.kind.clone(),
         state: it.state.as_str().to_owned(),
     };
-    let detail =
-        format!("the job waits for other jobs: {} of {} have not completed", open.clone().count(), parents.len());
+    let detail = match job.spec.starts_from().and_then(|id| state.job(id)) {
+        Some(earlier) if state.awaits_last_save(job) => {
+            format!("it starts from the last files of {}, which only its worker has so far", earlier.label())
+        }
+        Some(earlier) if parents.len() == 1 => format!("it starts when {} has completed", earlier.label()),
+        _ => format!("the job waits for other jobs: {} of {} have not completed", open.clone().count(), parents.len()),
+    };
     Awaited { listed: open.take(LISTED_MAX).map(|parent| body(parent)).collect(), detail }
 }

@@ -10,7 +10,7 @@ use ciro_domain::basics::plural::{counted, counted_as};
 use ciro_domain::jobs::outage_wait::{OutageWait, OutageWaits};
 use ciro_domain::jobs::phase::Phase;
 use ciro_domain::market::shares::LimitWaits;
-use ciro_domain::money::ledger::{Balance, Shortage};
+use ciro_domain::money::ledger::Balance;
 use ciro_domain::workers::matching::{Class, class};
 use ciro_domain::{Job, State, Timestamp};
 
@@ -129,7 +129,7 @@ impl<'a> Reasons<'a> {
 
     /// `None` unless the job is pending.
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
-        let is_short = self.state.shortage(job).is_some();
+        let is_short = self.state.expected_shortage(job).is_some();
         let is_limited = job.needs_run() && self.limit_waits.of(self.state, job).is_some();
         let is_in_outage = self.outage_waits.any(self.state, job, self.now);
         let price_wait = self.too_low.get(&job.id).copied();
@@ -163,7 +163,7 @@ pub fn price_wait_of(context: &Context, job: &Job, now: Timestamp) -> Option<Pri
 
 /// Gives the amounts if the job's balance cannot pay for it.
 pub fn low_balance(state: &State, job: &Job) -> Option<String> {
-    let (Shortage { needed, .. }, Balance { available, reserved, .. }) = state.shortage(job)?;
+    let (needed, Balance { available, reserved, .. }) = state.expected_shortage(job)?;
     if let Some(why) = state.vault().standstill(state.now()) {
         return Some(format!("no balance can be used now, because {why}"));
     }

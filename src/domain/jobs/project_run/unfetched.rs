@@ -26,6 +26,9 @@ const MEMORY_SHARE: usize = 10;
 /// The runs that a refusal names.
 const NAMED_MAX: usize = 5;
 
+/// The shared files whose names begin so have a run's code and its record. They stay with its files.
+const CODE: &str = ".ciro-code";
+
 /// The digests of one confirmation: the last saves, the checkpoint, an older worker's kept save, and the result.
 pub const CONFIRMED_MAX: usize = last_save::LISTED_MAX + 3;
 
@@ -97,6 +100,8 @@ impl Job {
         if self.is_unfetched() {
             files.extend(self.archives_for_store());
             files.extend(self.spec.resume_from().filter(|_| self.saved().is_none()));
+            let uploaded = self.spec.shared().iter().filter(|item| self.spec.uri_of(item).is_none());
+            files.extend(uploaded.filter(|item| item.name.starts_with(CODE)).map(|item| item.file));
         }
         files.iter().map(|file| FileKey::of(self.source, file.sha256)).collect()
     }

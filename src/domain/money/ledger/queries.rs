@@ -2,7 +2,7 @@
 
 use super::{Balance, Funding, PrepaidToken, SHORTAGE_MS, Shortage, Totals};
 use crate::access::{ClientId, Grant, Right, TokenId};
-use crate::workers::matching::{Class, class};
+use crate::workers::matching::{Class, class, may_win};
 use crate::{Job, Price, State, Timestamp};
 
 impl State {
@@ -90,6 +90,26 @@ impl State {
         let client = job.spec.reserves_from().filter(|_| job.needs_run() && !job.has_reserved_next_run())?;
         let shortage = *self.ledger.shortages.get(&class(&job.spec))?;
         (shortage.needed > self.spendable(client)).then(|| (shortage, self.balance(client)))
+    }
+
+    /// As [`Self::shortage`]. Before any award was tried, a run also has one if no worker's hourly prices are within its
+    /// client's whole balance.
+    pub fn expected_shortage(&self, job: &Job) -> Option<(Price, Balance)> {
+        if let Some((shortage, balance)) = self.shortage(job) {
+            return Some((shortage.needed, balance));
+        }
+        let client = job.spec.reserves_from().filter(|_| job.spec.is_run() && job.needs_run())?;
+        let balance = self.balance(client);
+        let owned: Price = [balance.available, balance.reserved].into_iter().sum();
+        let mut least = None;
+        for worker in self.workers().filter(|worker| worker.is_present() && may_win(&job.spec, worker, None)) {
+            let needed = job.added_by_award(worker.capabilities.rent(&job.spec));
+            if needed <= owned {
+                return None;
+            }
+            least = Some(needed.min(least.unwrap_or(needed)));
+        }
+        Some((least?, balance))
     }
 
     /// `class` is that of the job.

@@ -71,4 +71,6 @@ pub(super) enum Section {
     ShareRules = 67,
     RefusedKeyCount = 68,
     RefusedKeys = 69,
+    SubjectCount = 70,
+    Subjects = 71,
 }

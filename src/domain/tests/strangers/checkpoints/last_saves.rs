@@ -1,5 +1,7 @@
 //! Feature level 9: the last saves of runs, unfetched runs, and files that do not age during a stop.
 
+mod sweeps;
+
 use super::runs::{copies, run};
 use super::*;
 use crate::access::ClientId;
