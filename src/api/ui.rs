@@ -37,13 +37,14 @@ macro_rules! files {
     };
 }
 
-static FILES: [File; 38] = files!(
+static FILES: [File; 40] = files!(
     "access.js" "amounts.js"
     "api.js" "app.js" "chart.js" "cluster.js" "connections.js" "dom.js" "format.js" "history.js" "icon.svg"
     "job.js" "job-check.js" "job-log.js" "job-market.js" "jobs.js" "overview.js" "parts.js" "style.css" "submit.js"
     "utilization.js" "wallet.js" "worker.js" "workers.js"
     "archive.js" "batch.js" "job-output.js" "pipeline.js" "progress.js" "search.js" "statement.js" "submission.js"
     "function-files.js" "job-files.js" "run.js" "shares.js" "terminal.js" "worker-failures.js"
+    "commands.js" "sweep.js"
 );
 
 pub fn routes() -> Vec<Route> {

@@ -74,7 +74,7 @@ export async function visit(page, hash) {
 export async function assertFits(page) {
   const beyond = await page.evaluate(() =>
     [...document.querySelectorAll("main *")]
-      .filter((element) => !element.closest(".hidden, .clip, .clamp, pre"))
+      .filter((element) => !element.closest(".hidden, .clip, .clamp, .wide > *, pre"))
       .filter(
         (element) =>
           element.getBoundingClientRect().right >

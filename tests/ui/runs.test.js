@@ -3,11 +3,11 @@
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { test } from "node:test";
-import { assertFits, follow, openBrowser, press, sees, visit } from "./browser.js";
+import { assertFits, card, confirm, follow, openBrowser, press, search, sees, short, visit } from "./browser.js";
 import { Cluster, ROOT, cli, freePort, until } from "./cluster.js";
 
 const SDK = join(ROOT, "sdk/python");
@@ -41,10 +41,10 @@ async function startUi(story, env, ...args) {
 }
 
 /** The script runs in the outputs of a job that has the shape of a run. */
-function submitRun(cluster, name, script, options) {
+function submitRun(cluster, name, script, options, more = {}) {
   const run = { project: "demo", command: "python train.py --lr 0.1" };
   const fields = { name, run, save_every_secs: 600, save_grace_secs: 5, retry: { exit_is_final: true } };
-  return cluster.submit("saving", `mkdir -p project home .ciro-own; ${script}`, fields, options);
+  return cluster.submit("saving", `mkdir -p project home .ciro-own; ${script}`, { ...fields, ...more }, options);
 }
 
 async function downloaded(page, name) {
@@ -108,6 +108,57 @@ test("the large files of a run are listed from its last checkpoint, without read
   assert.deepEqual(await listed(page), ["model.pt", "score"]);
   assert.deepEqual(await downloaded(page, "score"), ["score", "0.9\n"]);
   assert.ok(received < 2 ** 24, `${received} bytes were read`);
+});
+
+test("a sweep is one table, and a run's page leads to its model and its log while its worker is off", async (story) => {
+  const cluster = await Cluster.start(story, { workers: 0 });
+  const worker = cluster.workerProcesses.get(await cluster.addWorker({ more: JOB_TYPES }));
+  const member = (name, values, script) =>
+    submitRun(cluster, name, script, {}, { tags: ["nets"], sweep: { name: "nets", values } });
+  const end = (fields) => `echo '${JSON.stringify(fields)}' >.ciro-end`;
+  const many = "mkdir project/a; for n in $(seq 520); do echo >project/a/$n; done; echo best >project/model.pt";
+  const log = "(seq 9000; echo last words) >ciro-output.log";
+  const parts = [
+    { exit_code: 0, seconds: 1, metrics: { loss: 0.1 } },
+    { exit_code: 3, seconds: 1 },
+  ];
+  const first = await member(
+    "nets.1",
+    [["lr=<b>1"]],
+    `${many}; ${log}; ${end({ exit_code: 0, metrics: { loss: 0.5 } })}`,
+  );
+  await member("nets.2", [["lr=2"], ["lr=3"]], `${end({ exit_code: 3, parts })}; exit 3`);
+  const page = await (await openBrowser(story, cluster))(undefined, "#/batches?tag=nets");
+  const rows = async () =>
+    (await card(page, "Results").locator("tbody tr").allInnerTexts()).join("|").replace(/\s+/g, " ");
+  await until("the table has all numbers", async () =>
+    /<b>1 .*completed.* 0.5\|2 .*completed.* 0.1\|3 .*failed/.test(await rows()),
+  );
+  await press(page, "loss");
+  assert.match(await rows(), /^2 .*\|<b>1 .*\|3 /);
+  await page.setViewportSize({ width: 420, height: 900 });
+  await assertFits(page);
+  const heading = (cell) => getComputedStyle(cell, "::before").content;
+  assert.match(await page.locator('td[data-name="loss"]').first().evaluate(heading), /loss/);
+
+  worker.kill("SIGKILL");
+  await visit(page, `#/jobs/${first.id}`);
+  await press(page, "List more files");
+  await page.getByLabel("Find a file").fill("MODEL");
+  assert.deepEqual(await downloaded(page, "model.pt"), ["model.pt", "best\n"]);
+  await sees(card(page, "Log"), "last words");
+});
+
+test("runs of a long command show where they differ, and are found by that", async (story) => {
+  const cluster = await Cluster.start(story, { workers: 0 });
+  for (const rate of ["0.1", "0.01"]) {
+    const run = { project: "vision", command: `python train.py --data images --epochs 100 --warmup 5 --lr ${rate}` };
+    await submitRun(cluster, `rate-${rate}`, "", {}, { run });
+  }
+  const page = await (await openBrowser(story, cluster))(undefined, "#/jobs?tab=all&search=vision");
+  await sees(page.getByRole("row", { name: "rate-0.01" }), "python train.py … --lr 0.01");
+  await search(page, "--lr 0.01");
+  await sees(page.getByRole("heading", { level: 1 }), "rate-0.01");
 });
 
 test("a function that has raised is not shown as completed, and its page has the files that it wrote", async (story) => {
@@ -180,4 +231,78 @@ test("an invited person enters with `ciro ui`, in two tabs, and stays there when
   await sees(await open(origin, entry), "this link was used already");
   await follow(await open(origin, next.link.split("/").at(-1)), "Jobs");
   await sees(pages[1], "python train.py");
+});
+
+test("every button that changes the cluster works through `ciro ui`", async (story) => {
+  const cluster = await Cluster.start(story, { nodes: 3, kafka: true, settings: { "cluster.tokens": "required" } });
+  const port = await freePort();
+  const open = await openBrowser(story, cluster, { hosts: [`127.0.0.1:${port}`] });
+  const env = variables(cluster, { CIRO_NODE: cluster.nodes[0].url, CIRO_TOKEN: cluster.token });
+  const { link } = await startUi(story, env, "--port", `${port}`);
+  const page = await open(new URL(link).origin, link.split("/").at(-1));
+  await sees(page, "Overview");
+
+  /** Each of the paths must get a request that changes something, and that is accepted. */
+  async function changes(button, answer, ...paths) {
+    const isChange = (found) => found.request().method() !== "GET" && !found.url().includes("dry_run");
+    const isAt = (path) => (found) => isChange(found) && path.test(new URL(found.url()).pathname);
+    const answers = Promise.all(paths.map((path) => page.waitForResponse(isAt(path))));
+    await (answer ? confirm(page, button, answer) : button.click());
+    for (const found of await answers) assert.ok(found.ok(), `${found.url()}: ${found.status()}`);
+  }
+  const button = (name, scope = page) => scope.getByRole("button", { name }).first();
+  const hasFailed = (id) => cluster.call(`/jobs/${id}?wait=terminal&timeout_secs=120`);
+
+  await visit(page, "#/submit");
+  await page.getByLabel("Type").fill("render");
+  await page
+    .getByLabel("Input files")
+    .setInputFiles({ name: "a", mimeType: "text/plain", buffer: Buffer.alloc(1 << 20) });
+  await changes(button("Submit job"), null, /^\/files\/\w+\/upload$/, /^\/jobs(\/batch)?$/);
+  await changes(button("Cancel job"), "Cancel job", /^\/jobs\/[\w-]+$/);
+  for (const [hash, name] of [
+    ["#/jobs?tab=waiting", "Cancel all that match"],
+    ["#/batches?tag=a", "Cancel the rest"],
+  ]) {
+    await cluster.submit("render", "", { tags: ["a"] });
+    await visit(page, hash);
+    await changes(button(name), "Cancel 1 job", /^\/jobs\/cancel$/);
+  }
+  const waiting = await cluster.submit("render", "");
+  await visit(page, "#/jobs?tab=waiting");
+  await page.getByLabel(`Select job ${short(waiting.id)}`).check();
+  await changes(button("Cancel 1 selected"), "Cancel 1 job", /^\/jobs\/cancel$/);
+
+  const { id } = await cluster.run("sh", "exit 3", { tags: ["b"] });
+  for (const [hash, name] of [
+    ["#/jobs?tab=failed", "Retry all that match"],
+    ["#/batches?tag=b", "Retry failed jobs"],
+  ]) {
+    await visit(page, hash);
+    await changes(button(name), "Retry 1 job", /^\/jobs\/retry$/);
+    await hasFailed(id);
+  }
+  await visit(page, `#/jobs/${id}`);
+  await changes(button("Retry job"), null, /\/retry$/);
+  await hasFailed(id);
+  await visit(page, `#/jobs/${(await cluster.run("sh", "", { after: [id] })).id}`);
+  await changes(button("Retry 1 failed job before it"), null, /\/retry$/);
+
+  await visit(page, `#/workers/${cluster.workers[0]}`);
+  await changes(button("Drain"), null, /\/drain$/);
+  await changes(button("Resume"), "Resume", /\/resume$/);
+  await visit(page, "#/access");
+  await page.getByLabel("Name").fill("viewer");
+  await page.getByLabel("read").check();
+  await changes(button("Create token"), null, /^\/tokens$/);
+  await changes(button("Revoke", card(page, "Tokens").getByRole("row", { name: "viewer" })), "Revoke", /^\/tokens\//);
+
+  writeFileSync(join(cluster.dir, "records"), '{"wrong": 1}\n'.repeat(2));
+  cli("kafka", "produce", "--bootstrap", cluster.broker, "--lines", join(cluster.dir, "records"));
+  await visit(page, "#/connections");
+  await changes(button("Drop"), "Drop", /dead-letter-queue\/[^/]+$/);
+  await until("one letter is left", async () => (await page.getByRole("button", { name: "Replay" }).count()) === 1);
+  await changes(button("Replay"), null, /\/replay$/);
+  await visit(page, "#/cluster");
+  await changes(button("Make leader"), "Make leader", /transfer-leadership$/);
 });

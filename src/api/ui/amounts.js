@@ -60,10 +60,16 @@ export function decimal(units) {
 }
 
 /**
- * What a job costs its client.
+ * The bill of a job that has ended. For a metered one that runs, it is the elapsed part of the bid.
  * @param {Job} job
  */
-export const cost = (job) => (job.free ? "free" : amount(job.owed));
+export function cost({ free, owed, metered, price, assigned_at, timeout_secs, earlier_attempts_owed, state }) {
+  if (free) return "free";
+  if (owed != null || !metered || !price || !assigned_at || state === "pending") return amount(owed);
+  const seconds = Math.min(timeout_secs, Math.max(0, Math.floor((Date.now() - Date.parse(assigned_at)) / 1000)));
+  const sum = BigInt(earlier_attempts_owed ?? 0) + (BigInt(price) * BigInt(seconds)) / BigInt(timeout_secs);
+  return `about ${amount(`${sum}`)} so far`;
+}
 
 /** @param {Api["Currency"]} token */
 function keptDecimals({ decimals }) {

@@ -6,11 +6,11 @@ const BLOCK = 512;
 
 /** Bytes of one request, and the most requests and files for one list. */
 const WINDOW = 64 * 1024;
-const REQUESTS_MAX = 30;
-const FILES_MAX = 200;
+const REQUESTS_MAX = 100;
+const FILES_MAX = 500;
 
 /** @typedef {{name: string, offset: number, size: number}} Entry */
-/** @typedef {{files: Entry[], isComplete: boolean}} Listing */
+/** @typedef {{files: Entry[], isComplete: boolean, offset: number}} Listing */
 /** @typedef {(offset: number, size: number) => Promise<Uint8Array<ArrayBuffer>>} Read */
 
 /** @type {[string, number, string][]} The extension, and the offset and the text of the signature. */
@@ -51,20 +51,22 @@ const sizeOf = (field) =>
  * @param {Read} read
  * @param {number} end the size of the archive
  * @param {(name: string) => string | null} rename null leaves a file out
+ * @param {{from?: number, most?: number}} part `from` is the `offset` of a listing that is not complete
  * @returns {Promise<Listing>}
  */
-export async function listFiles(read, end, rename = (name) => name) {
+export async function listFiles(read, end, rename = (name) => name, { from = 0, most = FILES_MAX } = {}) {
   /** @type {Entry[]} */
   const files = [];
-  let [window, start, requests, offset, longName] = [new Uint8Array(), 0, 0, 0, ""];
+  let [window, start, requests, offset, longName] = [new Uint8Array(), 0, 0, from, ""];
   while (offset + BLOCK <= end) {
-    if (files.length === FILES_MAX || requests > REQUESTS_MAX) return { files, isComplete: false };
+    const isFull = files.length >= most || requests > REQUESTS_MAX;
+    if ((isFull && !longName) || requests > 2 * REQUESTS_MAX) return { files, isComplete: false, offset };
     // A long name of up to 8 blocks follows its header.
     if (Math.min(end, offset + 9 * BLOCK) > start + window.length)
       [window, start, requests] = [await read(offset, Math.min(WINDOW, end - offset)), offset, requests + 1];
     const header = window.subarray(offset - start);
-    const text = (/** @type {number} */ from, /** @type {number} */ length) =>
-      textOf(header.subarray(from, from + length)).split("\0")[0];
+    const text = (/** @type {number} */ at, /** @type {number} */ length) =>
+      textOf(header.subarray(at, at + length)).split("\0")[0];
     const [size, kind] = [sizeOf(header.subarray(124, 136)), text(156, 1)];
     if (!(size >= 0 && offset + size <= end)) break;
     const name = kind === "0" && rename(longName || text(0, 100));
@@ -72,5 +74,5 @@ export async function listFiles(read, end, rename = (name) => name) {
     longName = kind === "L" ? text(BLOCK, 8 * BLOCK) : "";
     offset += BLOCK + Math.ceil(size / BLOCK) * BLOCK;
   }
-  return { files, isComplete: true };
+  return { files, isComplete: true, offset };
 }

@@ -8,6 +8,7 @@ import { JOB_COLUMNS, MAY_CHANGE, changeAll, errorLine, groupAddress, raisedCall
 import { action, address, card, copyButton, facts, foreign, heading, link, note, table } from "./parts.js";
 import { graph } from "./pipeline.js";
 import { inWords, parts, progress, total } from "./progress.js";
+import { sweepTable } from "./sweep.js";
 
 /** @typedef {{tag?: string, pipeline?: string, map?: string, client?: string}} BatchFilter */
 /** @typedef {Api["TaggedJobs"] | Api["MapJobs"]} Listed */
@@ -41,8 +42,8 @@ const BATCHES = [
  * @param {Context} context
  * @returns {Page}
  */
-export function batchesPage({ query: { tag, pipeline, map, client } }) {
-  if (tag || pipeline || map) return batchPage({ tag, pipeline, map, client });
+export function batchesPage({ query: { tag, pipeline, map, client }, draw }) {
+  if (tag || pipeline || map) return batchPage({ tag, pipeline, map, client }, draw);
   async function load() {
     const { batches, maps = [] } = await get("/jobs/summary");
     const all = [...batches, ...maps].sort((a, b) => b.last_submitted_at.localeCompare(a.last_submitted_at));
@@ -54,9 +55,11 @@ export function batchesPage({ query: { tag, pipeline, map, client } }) {
 
 /**
  * @param {BatchFilter} filter
+ * @param {() => void} draw
  * @returns {Page}
  */
-function batchPage(filter) {
+function batchPage(filter, draw) {
+  const sweep = sweepTable(filter.tag ?? "", draw);
   const title = filter.tag ?? (filter.map ? `Map ${filter.map}` : "Pipeline");
   const members = filter.map ? filter : { ...filter, replaced: "false" };
   async function load() {
@@ -75,14 +78,25 @@ function batchPage(filter) {
           link(address("jobs", { tab: "ended", ...filter }), "Search the older jobs"),
         ),
       ];
-    const pipeline = orNull(await optional(get("/jobs/{id}/pipeline", { id: jobs[0].id })));
     const { counts } = summary;
+    const cancel = () =>
+      unfinished(counts) > 0 && action("Cancel the rest", MAY_CHANGE, () => changeAll("cancel", filter));
+    if (filter.tag && jobs[0].sweep?.name === filter.tag) {
+      await sweep.load(counts, jobs[0].client);
+      return () => [
+        heading([h("span.dim", {}, "Sweep "), foreign(title)], cancel()),
+        overall(summary, lists, filter),
+        groups("Waiting", "waiting", summary, filter),
+        sweep.view(),
+      ];
+    }
+    const pipeline = orNull(await optional(get("/jobs/{id}/pipeline", { id: jobs[0].id })));
     const command = `ciro-coordinator job result --tag='${filter.tag?.replaceAll("'", "'\\''")}' --output-dir results`;
     return () => [
       heading(
         foreign(title),
         counts.failed > 0 && action("Retry failed jobs", MAY_CHANGE, () => changeAll("retry", filter)),
-        unfinished(counts) > 0 && action("Cancel the rest", MAY_CHANGE, () => changeAll("cancel", filter)),
+        cancel(),
         filter.tag && copyButton(command, "Copy download command"),
       ),
       faults(summary, lists, filter),

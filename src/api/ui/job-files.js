@@ -56,9 +56,19 @@ export function fileViewer(url) {
       const src = (imageUrl = URL.createObjectURL(image));
       return () => h("img.preview", { src, alt: plainName(file.name) || "The output" });
     }
+    if (format === "txt" && file.size > TEXT_BYTES && file.name.endsWith(".log")) {
+      const end = await endOf(file);
+      return () => h("pre", { tabindex: 0 }, "…", end);
+    }
     if (format === "txt" && file.size)
       return () => h("pre", { tabindex: 0 }, plainText(textOf(head)), file.size > TEXT_BYTES && "…");
     return () => note(file.size ? "There is no preview of this file." : "It is empty.");
+  }
+
+  /** @param {Entry} file */
+  async function endOf({ offset, size }) {
+    const length = Math.min(size, TEXT_BYTES);
+    return plainText(textOf(await read(offset + size - length, length)));
   }
 
   /** @param {Entry[]} files */
@@ -100,7 +110,7 @@ export function fileViewer(url) {
   const list = (files, empty) => h("div.files", { key: "files" }, table(columns, files, { empty }));
 
   /** `size` is that of the whole, and known after the first read. */
-  return { read, size: () => size, show, showFirstImage, preview, list };
+  return { read, size: () => size, show, showFirstImage, endOf, preview, list };
 }
 
 /**

@@ -134,8 +134,9 @@ export function jobLog(id, query, draw) {
   /**
    * @param {Job} job
    * @param {Api["Attempt"][]} attempts
+   * @param {Maybe<string>} [saved] the end of the output among a run's files
    */
-  function view(job, attempts) {
+  function view(job, attempts, saved) {
     if (!attempt) return null;
     const texts = streams
       .filter(({ text }) => text && (job.run || !(text.includes("\0") && text.includes("\ufffd"))))
@@ -160,6 +161,9 @@ export function jobLog(id, query, draw) {
       texts,
       !query.log && texts.length > 0 && tools(job),
       refusal ? note(refusal.message) : !texts.length && note("The attempt has printed no text."),
+      refusal &&
+        saved &&
+        !texts.length && [h("h3", {}, "The end of its saved output"), h("pre.log", { tabindex: 0 }, saved)],
     );
   }
   return { follow, view };

@@ -1,6 +1,6 @@
 // One job: its reason first, then its attempts, log, market, files and fields.
 
-import { amount, withAmounts } from "./amounts.js";
+import { amount, cost, withAmounts } from "./amounts.js";
 import { can, get, isBehindCiroUi, optional, orNull, send, urlOf } from "./api.js";
 import { h } from "./dom.js";
 import {
@@ -38,7 +38,7 @@ import {
 } from "./parts.js";
 import { causesCard, pipelineCard } from "./pipeline.js";
 import { runCard, runFiles } from "./run.js";
-import { plainText } from "./terminal.js";
+import { plainName, plainText } from "./terminal.js";
 import { utilizationCard } from "./utilization.js";
 
 /**
@@ -47,7 +47,7 @@ import { utilizationCard } from "./utilization.js";
  */
 export function jobPage({ id, query, draw }) {
   const log = jobLog(id, query, draw);
-  /** @type {ReturnType<typeof jobOutput> | undefined} */
+  /** @type {(ReturnType<typeof jobOutput> & {savedLog?: () => Maybe<string>}) | undefined} */
   let files;
   const page = { title: `Job ${short(id)}`, load };
 
@@ -92,7 +92,7 @@ export function jobPage({ id, query, draw }) {
         h(
           "div",
           {},
-          job.run && log.view(job, why.attempts),
+          job.run && log.view(job, why.attempts, output.savedLog?.()),
           output.view(job),
           used && utilizationCard(job, used.points),
           pipelineCard(id, pipeline),
@@ -120,7 +120,7 @@ export function jobPage({ id, query, draw }) {
  * @param {Job} job
  * @param {Api["Relative"][]} causes the job would fail again at once, so these are retried, and it follows
  */
-function buttons({ id, state, finished_at, kept_by, check_of, run }, causes) {
+function buttons({ id, name, state, finished_at, kept_by, check_of, run }, causes) {
   const mayRepeat = kept_by === "nodes" && !run;
   const hasSubmission = mayRepeat && !check_of;
   const failed = causes.filter((cause) => cause.state === "failed");
@@ -128,7 +128,7 @@ function buttons({ id, state, finished_at, kept_by, check_of, run }, causes) {
   return [
     !finished_at &&
       action("Cancel job", MAY_CHANGE, () => send("DELETE", "/jobs/{id}", { id }), {
-        question: `Cancel job ${short(id)}?`,
+        question: run && name ? `Cancel the run ${plainName(name)}?` : `Cancel job ${short(id)}?`,
       }),
     state === "failed" && mayRepeat && !causes.length && action("Retry job", MAY_CHANGE, () => retry({ id })),
     failed.length > 0 &&
@@ -153,7 +153,8 @@ function buttons({ id, state, finished_at, kept_by, check_of, run }, causes) {
 function summary({ error, state, kept_by }, why, { progress, progress_message }) {
   const shown = ["completed", "cancelled"].includes(state) ? null : error;
   // The error follows in its own box.
-  const detail = shown?.detail ? why.detail.replace(`: ${shown.detail} (${shown.code})`, "") : why.detail;
+  const withIds = shown?.detail ? why.detail.replace(`: ${shown.detail} (${shown.code})`, "") : why.detail;
+  const detail = withIds.replace(/12D3KooW\w{44}/g, (id) => why.worker_names[id] ?? id);
   const isAboutAmounts = ["price_too_low", "balance_low", "awaits_cheaper_worker"].includes(why.reason);
   return h(
     state === "failed" ? "section.card.alarm" : "section.card",
@@ -324,7 +325,7 @@ function details(job) {
     ["Trusted worker", job.worker_id && (job.worker_trusted ? "yes" : "no")],
     ["Checks job", job.check_of && shortId(job.check_of, "jobs")],
     ["Redundancy", job.redundancy > 1 && `${job.redundancy} workers`],
-    ["Owed", job.free ? "nothing: the job is free, because no balance pays for it" : amount(job.owed)],
+    ["Cost", job.free ? "nothing: the job is free, because no balance pays for it" : cost(job)],
     ["Tokens", job.tokens && `${job.tokens.input} in, ${job.tokens.output} out`],
     ["Metered", !job.free && job.metered && job.price && `${amount(job.price)} for the whole timeout`],
     ["Hourly part", !job.free && job.hourly_part && `${amount(job.hourly_part)} of a bid of ${amount(job.price)}`],

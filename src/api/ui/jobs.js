@@ -2,6 +2,7 @@
 
 import { cost } from "./amounts.js";
 import { Refusal, get, optional, orNull, send } from "./api.js";
+import { shortCommand } from "./commands.js";
 import { h } from "./dom.js";
 import { ago, between, count, duration, isStuck, reason, several, short, withShortIds, words } from "./format.js";
 import {
@@ -98,9 +99,19 @@ function why({ error, reason: code, state, raised_calls }) {
  */
 export const jobState = (job) => state(job.state === "completed" && job.raised_calls ? "raised" : job.state);
 
-/** @param {Job} job */
-const commandAndReason = (job) => [
-  job.run && h("code.clamp", {}, foreign(plainName(job.run.command))),
+/**
+ * @param {Job} job
+ * @param {Job[]} jobs
+ */
+const commandOf = ({ run, sweep }, jobs) =>
+  sweep ? sweep.values.map((values) => values.join(" ")).join("; ") : shortCommand(run?.command ?? "", jobs);
+
+/**
+ * @param {Job} job
+ * @param {Job[]} jobs
+ */
+const commandAndReason = (job, jobs) => [
+  job.run && h("code.clamp", { title: plainName(job.run.command) }, foreign(plainName(commandOf(job, jobs)))),
   why(job) && h("span.clamp", {}, why(job)),
 ];
 
@@ -117,9 +128,9 @@ export const JOB_COLUMNS = [
   { name: "GPUs", kind: "number.extra", cell: (job) => job.resources?.gpus || null },
   { name: "Worker", kind: "extra", cell: (job) => namedLink(job.worker_id, job.worker_name, "workers") },
   {
-    name: "Owed",
+    name: "Cost",
     kind: "number.extra",
-    cell: (job) => (job.state === "completed" || job.used_ms != null) && cost(job),
+    cell: (job) => (job.state === "completed" || job.used_ms != null || (!!job.run && !hasEnded(job))) && cost(job),
   },
   {
     name: "Time",

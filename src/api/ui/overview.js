@@ -70,7 +70,7 @@ export function overviewPage({ query }) {
     const from = new Date(Date.parse(status.started_at) + (status.uptime_secs - RANGES[range]) * 1000).toISOString();
     const trend = can("metrics") ? orNull(await optional(get("/metrics/history", { name: SERIES, step, from }))) : null;
     const series = /** @type {Maybe<{series: Record<string, Point[]>}>} */ (/** @type {unknown} */ (trend))?.series;
-    const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Owed"].includes(name));
+    const columns = JOB_COLUMNS.filter(({ name }) => !["State", "Cost"].includes(name));
     const empty = summary.raised_calls ? "No job has failed as a whole." : "No job has failed.";
     return () => [
       heading("Overview"),
@@ -176,6 +176,12 @@ const ofWorkers = ({ unhealthy }, failing) => [
   ),
 ];
 
+/** @param {Api["JobGroup"]} group */
+function subjectOf({ count, type, example_name, example_project }) {
+  if (!example_project || !example_name) return `${several(count, "job")} of type ${type}`;
+  return `The run ${example_name}${count > 1 ? `, and ${count - 1} more` : ""}`;
+}
+
 /** @param {Api["JobSummary"]} summary */
 function ofJobs(summary) {
   return [
@@ -186,7 +192,7 @@ function ofJobs(summary) {
         item(
           state("degraded", "waiting"),
           `#/jobs/${group.example_id}`,
-          `${several(group.count, "job")} of type ${group.type}: ${reason(group.reason)}`,
+          `${subjectOf(group)}: ${reason(group.reason)}`,
           `first ${ago(group.oldest_at)}`,
         ),
       ),
@@ -196,7 +202,7 @@ function ofJobs(summary) {
         item(
           state("failed"),
           groupAddress(group, "failed"),
-          `${several(group.count, "job")} of type ${group.type}: ${failureOf(group)}`,
+          `${subjectOf(group)}: ${failureOf(group)}`,
           `first ${ago(group.oldest_at)}`,
         ),
       ),

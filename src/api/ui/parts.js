@@ -115,9 +115,9 @@ export function facts(pairs) {
  */
 export function table(columns, rows, { key, empty } = {}) {
   if (!rows.length) return note(empty);
-  const head = columns.map(({ name, kind }) => h(`th.${kind ?? ""}`, { scope: "col" }, name));
+  const head = columns.map(({ name, kind, heading }) => h(`th.${kind ?? ""}`, { scope: "col" }, heading ?? name));
   const cells = (/** @type {Row} */ row) =>
-    columns.map(({ name, cell, kind }) => h(`td.${kind ?? ""}`, { "data-name": name }, cell(row)));
+    columns.map(({ name, cell, kind }) => h(`td.${kind ?? ""}`, { "data-name": name }, cell(row, rows)));
   const body = rows.map((row) => withRefusalsBelow(h("tr", { key: key?.(row) }, cells(row))));
   return h("table", {}, h("thead", {}, h("tr", {}, head)), h("tbody", {}, body));
 }

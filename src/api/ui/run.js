@@ -3,17 +3,24 @@
 import { me, urlOf } from "./api.js";
 import { listFiles } from "./archive.js";
 import { h } from "./dom.js";
-import { bytes, several, time } from "./format.js";
+import { bytes, fileName, several, time } from "./format.js";
 import { FILE_BYTES, failureOf, fileViewer } from "./job-files.js";
-import { card, facts, foreign, note } from "./parts.js";
+import { action, address, card, download, facts, field, foreign, link, note } from "./parts.js";
 import { plainName, plainText } from "./terminal.js";
+
+const LOG = "ciro-output.log";
+const KILLED = 137;
+const OWN_FILE_BYTES = 2 << 20;
 
 /**
  * A command for a shell. The id stands for a name that a shell would not take as one plain word.
  * @param {string} start
- * @param {Job} job
+ * @param {{id: string, name?: string}} job
  */
-const command = (start, { id, name }) => h("code", {}, `${start} ${name && /^\w[\w.+-]*$/.test(name) ? name : id}`);
+export function command(start, { id, name }) {
+  const word = [name, id].find((text) => /^\w[\w.+-]*$/.test(text ?? "")) ?? "NAME";
+  return h("code", {}, `${start} ${word}`);
+}
 
 /** @param {Job} job */
 export const fromAdvice = (job) => [
@@ -31,19 +38,32 @@ export function runCard(job) {
     h("pre", { tabindex: 0, "aria-label": "Command" }, plainText(job.run.command)),
     facts([
       ["Project", foreign(plainName(job.run.project))],
+      ["Sweep", job.sweep && link(address("batches", { tag: job.sweep.name }), foreign(job.sweep.name))],
+      ["Values", job.sweep?.values.map((values) => h("div", {}, foreign(plainName(values.join(", ")))))],
       ["Exit code", exitCode],
     ]),
+    (exitCode === KILLED || job.error?.code === "out_of_memory") &&
+      job.state === "failed" &&
+      note("It was killed, probably for lack of memory. ", h("code", {}, "--memory"), " gives it more."),
     job.finished_at && (job.saved || job.state === "completed") && note(fromAdvice(job)),
   );
 }
 
 /**
  * The path that `ciro fetch` gives an entry of the run's outputs. Null for what belongs to the runner.
+ * @param {Job} job
  * @param {string} name
+ * @returns {string | null}
  */
-function ownPath(name) {
+function ownPath(job, name) {
+  const [, number, below] = name.match(/^ciro-parts\/(\d+)\/(.*)/s) ?? [];
+  const values = job.sweep?.values[Number(number)];
+  if (values) {
+    const own = ownPath({ ...job, sweep: undefined }, below);
+    return own && `${values.join(",")}/${own}`;
+  }
   if (name.split("/").some((part) => part.startsWith(".ciro-"))) return null;
-  if (["ciro-output.log", "ciro-left-out.txt"].includes(name)) return name;
+  if ([LOG, "ciro-left-out.txt"].includes(name)) return name;
   if (name.startsWith("project/")) return name.slice("project/".length);
   return name.startsWith("home/") ? `ciro-${name}` : `ciro-parent/${name}`;
 }
@@ -65,31 +85,83 @@ const newerSaveOf = ({ attempt, last_saves, saved }) =>
 const hasForeignCheckpoint = (job) => !!checkpointOf(job) && job.client !== me?.client;
 
 /**
+ * A cancelled run saves after its job has ended, and an offline worker when it is back.
+ * @param {Job} job
+ */
+function awaitsLastSave({ attempt, finished_at, last_saves, save_failure, saved, state }) {
+  const isSaved = saved?.attempt === attempt && (saved.last || saved.final);
+  const isOffered = save_failure || last_saves?.some((it) => it.attempt === attempt);
+  return !!finished_at && attempt > 0 && state !== "completed" && !isSaved && !isOffered;
+}
+
+/**
+ * @param {string} id
+ * @param {Maybe<{sha256: string, size: number}>} saved
+ */
+async function openArchive(id, saved) {
+  const url = () => (saved ? urlOf("/files/{sha256}", { sha256: saved.sha256 }) : urlOf("/jobs/{id}/output", { id }));
+  const viewer = fileViewer(url);
+  if (!saved) await viewer.read(0, 1);
+  // The last byte is padding. Without it no request has all of a small archive, which would count as fetched.
+  return { viewer, url, end: (saved?.size ?? viewer.size()) - 1 };
+}
+
+/**
+ * A small file of the runner in the last save of a run that has ended. Null if the caller cannot have it.
+ * @param {Job} job
+ * @param {string} name
+ */
+export async function readOwnFile(job, name) {
+  const last = job.last_saves?.find((it) => it.attempt === job.attempt && it.place === "cluster");
+  const saved = last ?? checkpointOf(job);
+  if (job.files_removed || (saved ? job.client !== me?.client : job.state !== "completed")) return null;
+  const { viewer, end } = await openArchive(job.id, saved);
+  // Such names come first.
+  const isCandidate = (/** @type {string} */ found) => (found === name || !found.startsWith(".") ? found : null);
+  const [file] = (await listFiles(viewer.read, end, isCandidate, { most: 1 })).files;
+  return file?.name === name && file.size <= OWN_FILE_BYTES ? viewer.read(file.offset, file.size) : null;
+}
+
+/**
  * @param {string} id
  * @param {() => void} draw
  */
 export function runFiles(id, draw) {
   /** The digest of the checkpoint that was asked for last, or `result`. */
   let asked = "";
-  /** @type {Maybe<{viewer: ReturnType<typeof fileViewer>, savedAt?: string} & import("./archive.js").Listing>} */
+  /** @type {Maybe<{savedAt?: string, log?: string} & Awaited<ReturnType<typeof openArchive>> & import("./archive.js").Listing>} */
   let shown;
   /** @type {string | null} */
   let failure = null;
+  let wanted = "";
 
   /**
+   * @param {Job} job
    * @param {string} source
    * @param {Maybe<Job["saved"]>} saved
    */
-  async function open(source, saved) {
-    const viewer = fileViewer(() =>
-      saved ? urlOf("/files/{sha256}", { sha256: saved.sha256 }) : urlOf("/jobs/{id}/output", { id }),
-    );
-    if (!saved) await viewer.read(0, 1);
-    // The last byte is padding. Without it no request has all of a small archive, which would count as fetched.
-    const listing = await listFiles(viewer.read, (saved?.size ?? viewer.size()) - 1, ownPath);
+  async function open(job, source, saved) {
+    const archive = await openArchive(id, saved);
+    const listing = await listFiles(archive.viewer.read, archive.end, (name) => ownPath(job, name));
     if (source !== asked) return;
-    await viewer.showFirstImage(listing.files);
-    if (source === asked) shown = { viewer, savedAt: saved?.final ? undefined : saved?.saved_at, ...listing };
+    await archive.viewer.showFirstImage(listing.files);
+    const file = listing.files.find(({ name }) => name === LOG);
+    const log = file && (await archive.viewer.endOf(file));
+    if (source === asked) shown = { ...archive, savedAt: saved?.final ? undefined : saved?.saved_at, log, ...listing };
+  }
+
+  /** @param {Job} job */
+  async function listMore(job) {
+    const before = shown;
+    if (!before) return;
+    const more = await listFiles(before.viewer.read, before.end, (name) => ownPath(job, name), { from: before.offset });
+    if (shown === before) shown = { ...before, ...more, files: [...before.files, ...more.files] };
+  }
+
+  /** @param {Event} event */
+  function oninput({ target }) {
+    wanted = /** @type {HTMLInputElement} */ (target).value.toLowerCase();
+    draw();
   }
 
   /**
@@ -102,7 +174,7 @@ export function runFiles(id, draw) {
     const isGone = job.kept_by === "history" || job.files_removed;
     if (!source || source === asked || isGone || hasForeignCheckpoint(job)) return;
     asked = source;
-    void failureOf(open(source, saved)).then((reason) => {
+    void failureOf(open(job, source, saved)).then((reason) => {
       if (source !== asked) return;
       failure = reason;
       if (failure) [asked, shown] = ["", null];
@@ -116,11 +188,20 @@ export function runFiles(id, draw) {
     if (hasForeignCheckpoint(job)) return note("They are in a checkpoint, which only the run's client can read.");
     if (failure) return note(`The files cannot be listed: ${failure}`);
     if (!shown && job.save_failure?.kept) return note("The worker still has them.");
+    if (!shown && !asked && awaitsLastSave(job)) return null;
     if (!shown) return note(asked ? "Loading…" : job.finished_at ? "The run has saved none." : "None is saved yet.");
+    const matching = shown.files.filter(({ name }) => name.toLowerCase().includes(wanted));
     return [
       shown.savedAt && note(`As saved on ${time(shown.savedAt)}.`),
       shown.viewer.preview(),
-      shown.viewer.list(shown.files, "The run has written no file."),
+      h(
+        "div.filters",
+        {},
+        shown.files.length > 10 && field("Find a file", "file", { oninput }),
+        !shown.isComplete && action("List more files", [], () => listMore(job)),
+        shown.end < FILE_BYTES && download("Download all", shown.url(), fileName(job, "tar")),
+      ),
+      shown.viewer.list(matching, wanted ? "No listed file has that name." : "The run has written no file."),
       !shown.isComplete && note(`Only the first ${several(shown.files.length, "file")} are listed.`),
     ];
   }
@@ -136,6 +217,9 @@ export function runFiles(id, draw) {
       content(job),
       job.saved?.left_out && shown?.savedAt && note("Missing or older: ", foreign(plainText(job.saved.left_out))),
       newer && note(`Newer files are ${newer.place === "worker" ? "on its worker" : "in its last save"}.`),
+      !job.files_removed &&
+        awaitsLastSave(job) &&
+        note("Its worker has not sent its last save yet. Newer files may follow."),
       job.files_expire_at && note(`The cluster keeps them until ${time(job.files_expire_at)}.`),
       job.files_fetched === false && !job.files_expire_at && note("They stay until they are fetched."),
       (shown || failure || job.save_failure?.kept || newer) &&
@@ -147,5 +231,5 @@ export function runFiles(id, draw) {
     );
   }
 
-  return { follow, view };
+  return { follow, view, savedLog: () => shown?.log };
 }

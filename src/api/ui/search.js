@@ -33,7 +33,7 @@ export function searchPage({ query: { text: search = "" } }) {
         "Jobs",
         table(JOB_COLUMNS, jobs, {
           key: (job) => job.id,
-          empty: "No job in the nodes' memory has this name, tag, type or id.",
+          empty: "No job in the nodes' memory has this name, project, command, tag, type or id.",
         }),
         named.next_cursor
           ? h("p", {}, link(address("jobs", { tab: "all", search }), "All jobs that match"))

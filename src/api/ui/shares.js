@@ -21,7 +21,13 @@ const gpuLoad = ({ gpu_percent, idle_gpus }) =>
 /** @type {Column<Api["WorkerUsage"]>[]} */
 const WORKERS = [
   { name: "Worker", cell: (worker) => namedLink(worker.id, worker.name, "workers") },
-  { name: "State", cell: (worker) => [state(worker.state), worker.owners_gpus > 0 && ` owner uses ${several(worker.owners_gpus, "GPU")}`] },
+  {
+    name: "State",
+    cell: (worker) => [
+      state(worker.state),
+      worker.owners_gpus > 0 && ` owner uses ${several(worker.owners_gpus, "GPU")}`,
+    ],
+  },
   {
     name: "Held GPUs",
     cell: ({ usage: { held, total } }) => total.gpus > 0 && bar(held.gpus, total.gpus, `${held.gpus} of ${total.gpus}`),

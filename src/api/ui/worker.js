@@ -22,7 +22,7 @@ import {
 import { failedAttempts, failingText } from "./worker-failures.js";
 import { place, slots, trust, types, workerState } from "./workers.js";
 
-const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Owed"].includes(name));
+const COLUMNS = JOB_COLUMNS.filter(({ name }) => !["Worker", "Cost"].includes(name));
 
 /**
  * @param {Context} context

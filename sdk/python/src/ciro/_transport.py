@@ -338,6 +338,7 @@ class Transport:
             data=io.BytesIO(body) if body and isinstance(body, bytes) else body or None,
             middlewares=[_send_once] if body else None,
             headers=headers,
+            skip_auto_headers=() if body else ("Content-Type",),
             ssl=node.tls,
             proxy=_proxy(),
             allow_redirects=False,
