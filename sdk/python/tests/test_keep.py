@@ -335,13 +335,13 @@ def test_a_run_waits_for_processes_that_its_command_has_left(user):
 def test_processes_that_work_for_too_long_are_stopped_as_at_a_cancel(tmp_path):
     (tmp_path / "outputs").mkdir()
     plan = {"command": ["sh", "-c", "(trap 'echo saved >model; exit' TERM; while :; do :; done) &"]}
-    plan |= {"terminal": None, "merges_streams": True}
+    plan |= {"terminal": None, "merges_streams": True, "parts": []}
     program = f"""if True:
         import os
         from _ciro_run import process
         process._WORK_SECS = 1
         variables = {{**os.environ, "CIRO_RUNNER_PID": str(os.getpid())}}
-        print(process.run({plan!r}, "outputs", variables, os.path.abspath("outputs"), 0))
+        print(process.run({plan!r}, "outputs", variables, os.path.abspath("outputs"), 0, "mark"))
     """
     said = subprocess.check_output([sys.executable, "-B", "-c", program], env={"PYTHONPATH": RUNNER}, text=True)
     assert "exit_code=125" in said and "`wait`" in said

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import Callable, Iterable
 
 from .environment import Unsuitable
-from .plan import CHANGES, SENT
+from .plan import CHANGES, PARTS
+from .sent import add_wishes
 
 
 def repeat(outputs: str, sent: Iterable[str], is_as_sent: Callable[[str], bool], has_own_view: bool) -> set[str]:
@@ -26,11 +28,27 @@ def repeat(outputs: str, sent: Iterable[str], is_as_sent: Callable[[str], bool],
         os.makedirs(os.path.dirname(os.path.join(outputs, name)), exist_ok=True)
         with contextlib.suppress(FileExistsError):
             os.symlink(target, os.path.join(outputs, name))
-    with open(os.path.join(outputs, SENT), "ab") as listed:
-        listed.write(b"list removals\0" + b"list links\0" * has_own_view)
+    add_wishes(outputs, [b"list removals", *[b"list links"] * has_own_view])
     with contextlib.suppress(FileNotFoundError):
         os.unlink(os.path.join(outputs, CHANGES))
     return gone
+
+
+def hand_to_parts(outputs: str) -> None:
+    """Moves each line about one of several commands into a list in that one's directory."""
+    path = os.path.join(outputs, CHANGES)
+    lists: dict[str, list[bytes]] = {}
+    if not os.path.exists(path):
+        return
+    with open(path, "rb") as file:
+        for line in file:
+            found = re.match(rb"(\w+\t)(%b/\d+)/(.*)" % PARTS.encode(), line, re.DOTALL)
+            directory, own = (found[2].decode(), found[1] + found[3]) if found else ("", line)
+            lists.setdefault(directory, []).append(own)
+    for directory, lines in {"": [], **lists}.items():
+        os.makedirs(os.path.join(outputs, directory), exist_ok=True)
+        with open(os.path.join(outputs, directory, CHANGES), "wb") as file:
+            file.writelines(lines)
 
 
 def _read(path: str) -> list[list[str]]:

@@ -11,7 +11,7 @@ import sys
 
 from . import interpreter
 from .interpreter import VERSION
-from .plan import HOME, SECRETS, TEMPORARY, Installed, Plan, Python, Recipe
+from .plan import HOME, SECRETS, TEMPORARY, TEMPORARY_OF_PART, Installed, Plan, Python, Recipe
 
 _SOCKET_PATH_MAX = 107
 _GPUS = "CUDA_VISIBLE_DEVICES"
@@ -43,11 +43,20 @@ def check_python(plan: Plan, recipe: Recipe | None) -> None:
         raise Unsuitable(f"the packages need {plan['python']['needs']}, but this is {here}: {advice}")
 
 
-def prepare(plan: Plan, installed: Installed, scratch: str, project: str) -> dict[str, str]:
+def of_part(installed: Installed, outputs: str, number: int) -> Installed:
+    """One of several commands has its own home and temporary files, and shares the cache."""
+    variables = installed.variables
+    temporary = os.path.join(variables["TMPDIR"], f"{TEMPORARY_OF_PART}{number}")
+    os.makedirs(temporary, exist_ok=True)
+    home = _home_in(outputs, variables["XDG_CACHE_HOME"])
+    return installed._replace(variables={**variables, "HOME": home, "TMPDIR": temporary})
+
+
+def prepare(plan: Plan, installed: Installed, scratch: str, project: str, is_own_view: bool) -> dict[str, str]:
     """Makes the run's Python, and returns all variables of the command."""
     variables = dict(installed.variables)
     if plan["python"]:
-        variables.update(_with_python(plan["python"], installed, scratch, project))
+        variables.update(_with_python(plan["python"], installed, scratch, project, is_own_view))
     if not shutil.which("python", path=variables["PATH"]):
         variables["PATH"] += f":{_with_name_python(scratch)}"
     python = shutil.which("python", path=variables["PATH"]) or sys.executable
@@ -59,12 +68,12 @@ def prepare(plan: Plan, installed: Installed, scratch: str, project: str) -> dic
     return {**variables, "CIRO_PATH": variables["PATH"]}
 
 
-def _with_python(wanted: Python, installed: Installed, scratch: str, project: str) -> dict[str, str]:
+def _with_python(wanted: Python, installed: Installed, scratch: str, project: str, is_own_view: bool) -> dict[str, str]:
     path = [os.path.normpath(os.path.join(project, it)) for it in wanted["paths"]]
     base = os.path.join(scratch, ".ciro-venv")
     if python := installed.python:
         # Scripts may name the project's own environment. A worker with an own view does not return it.
-        if wanted["place"] and has_own_view(scratch):
+        if wanted["place"] and is_own_view:
             base = os.path.join(project, wanted["place"])
         packages: str | None = interpreter.make_venv(wanted, python, _version_of(python), base, path, installed.sites)
         # With these, `uv run` takes the environment as it is.
@@ -72,7 +81,7 @@ def _with_python(wanted: Python, installed: Installed, scratch: str, project: st
     else:
         packages = interpreter.make_user_site(installed.variables["CONDA_PREFIX"], base, path, installed.sites)
         variables = {"PYTHONUSERBASE": base}
-    if packages and has_own_view(scratch):
+    if packages and is_own_view:
         interpreter.let_renames_cross_mounts(packages)
     # A hard link would let this run change the cache from which later ones install.
     variables["UV_LINK_MODE"] = "copy"
@@ -105,23 +114,29 @@ def _with_name_python(scratch: str) -> str:
 
 
 def _directories(scratch: str, outputs: str) -> dict[str, str]:
-    home, cache = os.path.join(outputs, HOME), os.path.join(scratch, ".ciro-cache")
+    cache = os.path.join(scratch, ".ciro-cache")
     # The worker's own TMPDIR is a short link to the same place, which leaves room for the name of a socket.
     short = os.environ.get("TMPDIR", scratch)
     above = short if os.path.realpath(short) == os.path.realpath(scratch) else scratch
     temporary = "/tmp" if has_own_view(scratch) else os.path.join(above, TEMPORARY, "tmp")
-    for directory in (home, cache, temporary):
+    for directory in (cache, temporary):
         os.makedirs(directory, exist_ok=True)
-    with contextlib.suppress(FileExistsError):
-        os.symlink(cache, os.path.join(home, ".cache"))
     return {
-        "HOME": home,
+        "HOME": _home_in(outputs, cache),
         "TMPDIR": temporary,
         "TMUX_TMPDIR": _for_tmux(temporary),
         "XDG_CACHE_HOME": cache,
         "CUDA_CACHE_PATH": os.path.join(cache, "cuda"),
         "TRITON_CACHE_DIR": os.path.join(cache, "triton"),
     }
+
+
+def _home_in(outputs: str, cache: str) -> str:
+    home = os.path.join(outputs, HOME)
+    os.makedirs(home, exist_ok=True)
+    with contextlib.suppress(FileExistsError):
+        os.symlink(cache, os.path.join(home, ".cache"))
+    return home
 
 
 def _for_tmux(temporary: str) -> str:

@@ -23,7 +23,7 @@ import sys
 import time
 from collections.abc import Iterator
 
-from . import changes
+from . import changes, sent
 from .environment import Unsuitable
 from .names import some
 from .plan import (
@@ -34,8 +34,8 @@ from .plan import (
     LEFT_OUT,
     LOG,
     OWNER,
+    PARTS,
     PROJECT,
-    SENT,
     SHELL_SUFFIXES,
     SOURCE_SUFFIXES,
     TIMES,
@@ -65,7 +65,8 @@ def is_second_name(path: str, outputs: str) -> bool:
     return path != usual and os.path.isdir(path) and os.path.isdir(usual) and os.path.samefile(path, usual)
 
 
-def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
+def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool, is_part: bool = False) -> None:
+    """The data of a part is links, since several copies would take the disk."""
     is_new_job = _take_over(outputs)
     has_earlier_run = is_new_job and plan["earlier_run_ns"] is not None
     if has_earlier_run:
@@ -78,7 +79,6 @@ def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
     if has_earlier_run:
         replaced |= _edited(plan, {name: sources[name] for name in saved - replaced}, files, outputs)
     kept = saved - replaced
-    _remove(os.path.join(outputs, SENT))
     _copy(
         {name: it for name, it in sources.items() if name not in kept}, outputs, _times(files, plan["earlier_run_ns"])
     )
@@ -86,7 +86,7 @@ def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
         _list_directories_over(data, outputs)
         kept.update(name for name in data if has_earlier_run and _differs(os.path.join(outputs, name), data[name]))
     else:
-        kept.update(_add_data(data, outputs, has_own_view))
+        kept.update(_add_data(data, outputs, has_own_view and not is_part))
     kept.update(_link(plan["links"], outputs))
 
     def is_as_sent(name: str) -> bool:
@@ -104,18 +104,23 @@ def lay_out(plan: Plan, files: str, outputs: str, has_own_view: bool) -> None:
         _tell("the earlier run has moved or removed these, and they stay so", removed)
 
 
+def is_of_this_job(outputs: str) -> bool:
+    with contextlib.suppress(OSError), open(os.path.join(outputs, OWNER)) as file:
+        return file.read() == os.environ["CIRO_JOB_ID"]
+    return False
+
+
 def _take_over(outputs: str) -> bool:
     """Removes the marks of an earlier attempt or run. Returns whether this job has not been here before."""
-    job, mark = os.environ["CIRO_JOB_ID"], os.path.join(outputs, OWNER)
     for name in (END, LEFT_OUT, UTILIZATION):
         _remove(os.path.join(outputs, name))
-    with contextlib.suppress(OSError), open(mark) as file:
-        if file.read() == job:
-            return False
+    if is_of_this_job(outputs):
+        return False
+    mark = os.path.join(outputs, OWNER)
     _remove(os.path.join(outputs, LOG))
     _remove(mark)
     with open(mark, "w") as file:
-        file.write(job)
+        file.write(os.environ["CIRO_JOB_ID"])
     return True
 
 
@@ -140,9 +145,9 @@ def _times_on_client(files: str) -> dict[str, int]:
 
 
 def _remove_empty_directories(outputs: str) -> None:
-    home = os.path.join(outputs, HOME)
+    kept = tuple(os.path.join(outputs, name) + "/" for name in (HOME, PARTS))
     for directory, _, _ in os.walk(outputs, topdown=False):
-        if not (directory + "/").startswith(home + "/") and directory != os.path.join(outputs, PROJECT):
+        if not (directory + "/").startswith(kept) and directory != os.path.join(outputs, PROJECT):
             with contextlib.suppress(OSError):
                 os.rmdir(directory)
 
@@ -159,8 +164,7 @@ def _times(files: str, earlier_run_ns: int | None) -> dict[str, int]:
 def _copy(sources: Sources, outputs: str, times: dict[str, int], mode: int = 0o644) -> None:
     scripts = {name: text for name, it in sources.items() if (text := _with_line_feeds(it))}
     sizes = {name: len(scripts[name]) if name in scripts else it.stat().st_size for name, it in sources.items()}
-    with open(os.path.join(outputs, SENT), "ab") as listed:
-        listed.writelines(_record(name, size, times.get(name, 0)) for name, size in sizes.items())
+    sent.add_files(outputs, ((name, size, times.get(name, 0)) for name, size in sizes.items()))
     # No save takes a file of that name.
     draft = os.path.join(outputs, ".env.ciro-draft")
     for name, source in sources.items():
@@ -188,12 +192,7 @@ def _with_line_feeds(source: os.DirEntry[str]) -> bytes:
 def list_as_sent(outputs: str, names: list[str]) -> None:
     """The worker then saves these files only if they change."""
     about = {name: os.stat(os.path.join(outputs, name)) for name in names}
-    with open(os.path.join(outputs, SENT), "ab") as listed:
-        listed.writelines(_record(name, it.st_size, it.st_mtime_ns) for name, it in about.items())
-
-
-def _record(name: str, size: int, modified_ns: int) -> bytes:
-    return b"%d %d %b\0" % (size, modified_ns, os.fsencode(name))
+    sent.add_files(outputs, ((name, it.st_size, it.st_mtime_ns) for name, it in about.items()))
 
 
 def _add_data(data: Sources, outputs: str, may_copy: bool) -> list[str]:
@@ -216,8 +215,7 @@ def _link(targets: dict[str, str], outputs: str) -> list[str]:
         except FileExistsError:
             taken.append(name)
     os.close(place)
-    with open(os.path.join(outputs, SENT), "ab") as listed:
-        listed.writelines(_record(name, 0, -1) for name in targets)
+    sent.add_files(outputs, ((name, 0, -1) for name in targets))
     return taken
 
 
@@ -227,15 +225,14 @@ def _list_directories_over(data: Sources, outputs: str) -> None:
     for name in data:
         while (name := os.path.dirname(name)) and name not in directories:
             directories.add(name)
-    with open(os.path.join(outputs, SENT), "ab") as listed:
-        listed.writelines(b"under %b\0" % os.fsencode(name) for name in directories)
+    sent.add_wishes(outputs, (b"under %b" % os.fsencode(name) for name in directories))
 
 
 def _differs(path: str, source: os.DirEntry[str]) -> bool:
     """A file that a save has brought back has another mode than the read-only data."""
     with contextlib.suppress(OSError):
-        found, sent = os.lstat(path), source.stat()
-        return (found.st_mtime_ns, found.st_mode) != (sent.st_mtime_ns, sent.st_mode)
+        found, own = os.lstat(path), source.stat()
+        return (found.st_mtime_ns, found.st_mode) != (own.st_mtime_ns, own.st_mode)
     return True
 
 
@@ -244,8 +241,7 @@ def _add_profiles(outputs: str) -> None:
         path = os.path.join(outputs, name)
         if os.path.lexists(path):
             continue
-        with open(os.path.join(outputs, SENT), "ab") as listed:
-            listed.write(_record(name, len(_PROFILE), 0))
+        sent.add_files(outputs, [(name, len(_PROFILE), 0)])
         with open(path, "wb") as file:
             file.write(_PROFILE)
         os.utime(path, ns=(0, 0))

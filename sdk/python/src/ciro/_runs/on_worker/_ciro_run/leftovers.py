@@ -14,24 +14,26 @@ from .names import some
 from .plan import DATA, HOME, PROJECT, is_private
 
 
-def notes_on(
-    files: str, outputs: str, own_names: set[str], own_links: Iterable[str], has_own_view: bool, venv: str | None
-) -> list[str]:
-    """`own_names` were beside `outputs` before the command. The runner has made `own_links` below it, and `venv`."""
+def notes_on(files: str, outputs: str, own_links: Iterable[str], has_own_view: bool, venv: str | None) -> list[str]:
+    """The runner has made `own_links` below `outputs`, and `venv`."""
     ours = {os.path.join(outputs, name) for name in (f"{HOME}/.cache", f"{PROJECT}/.git", *own_links)}
     private, links, moved, environments = _tidy(files, outputs, ours, has_own_view)
     made = [
         _shown(it, outputs) for it in environments if not (venv and os.path.exists(venv) and os.path.samefile(it, venv))
     ]
-    above = [name for name in os.listdir(os.path.dirname(outputs)) if name not in own_names and name[0] != "."]
     found = {
         "these have private names, and were not saved": private,
         "these links lead out of the run's directory, and were not saved": links,
         "these are links to data files, and were not saved; `cp -L` copies the bytes": moved,
         "these are environments, and were not saved": made,
-        "these were more than one directory above the project, and were not saved": above,
     }
     return [f"{what}: {some(sorted(names))}" for what, names in found.items() if names]
+
+
+def note_on_above(scratch: str, own_names: set[str]) -> list[str]:
+    """`own_names` were beside `outputs` before the command."""
+    names = sorted(name for name in os.listdir(scratch) if name not in own_names and name[0] != ".")
+    return [f"these were more than one directory above the project, and were not saved: {some(names)}"] * bool(names)
 
 
 def _tidy(files: str, outputs: str, ours: set[str], has_own_view: bool) -> tuple[list[str], ...]:

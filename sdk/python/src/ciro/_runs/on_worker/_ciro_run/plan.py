@@ -10,6 +10,8 @@ SITE = ".ciro-site"
 CODE = ".ciro-code"
 # In a sandbox, the worker lays `outputs` over the trees with such a name.
 DATA = ".ciro-data-layer-"
+# JSON: the command and the options, for the client's later use. Its name keeps it in the cluster as long as the code.
+ORIGIN = ".ciro-code.json"
 # JSON: the names of the code's files, each with its time of modification in nanoseconds, the oldest first.
 TIMES = ".ciro-times"
 # JSON: a `Recipe`. It is absent if the worker installs nothing.
@@ -21,6 +23,8 @@ INPUT = ".ciro-input"
 PROJECT = "project"
 HOME = "home"
 LOG = "ciro-output.log"
+# In a run with several commands, PARTS/NUMBER is laid out for each as `outputs` is for a single one.
+PARTS = "ciro-parts"
 # The files that the worker does not save while they are unchanged.
 SENT = ".ciro-sent"
 # The worker lists in it the sent files that a run has removed, and its links to data.
@@ -35,6 +39,8 @@ UTILIZATION = ".ciro-utilization"
 LEFT_OUT = "ciro-left-out.txt"
 # Beside `outputs`, and below it in a last save: `tmp` and `var-tmp`.
 TEMPORARY = ".ciro-temporary"
+# Below the temporary directory, and followed by its number: that of one of several commands.
+TEMPORARY_OF_PART = "ciro-part-"
 # Beside `outputs`: a link whose target is the command's start time. While it exists, the worker makes periodic saves
 # only if that process lives, and takes a last save for half written.
 COMMAND_MARK = ".ciro-command"
@@ -52,6 +58,8 @@ KEEPS_PORTS = "CIRO_KEEPS_PORTS=1"
 # The exit code for a failure of the runner or the client.
 FAILED = 125
 INTERRUPTED = 130
+# As a shell gives them.
+SIGNAL_CODES = range(129, 193)
 
 SHELL_SUFFIXES = (".sh", ".bash", ".zsh", ".sbatch", ".slurm", ".mk", "Makefile", "makefile")
 SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".sh", ".yaml", ".yml", ".toml", ".c", ".cc", ".cpp", ".cu", ".h")
@@ -130,6 +138,15 @@ class Head(TypedDict):
     branch: str
 
 
+class Part(TypedDict):
+    """One of the commands that share a run."""
+
+    command: list[str]
+    env: dict[str, str]
+    # Its values, for the lines of its output.
+    label: str
+
+
 class Plan(TypedDict):
     # Empty for `ciro shell`.
     command: list[str]
@@ -157,12 +174,28 @@ class Plan(TypedDict):
     terminal: list[int] | None
     # Whether both output streams go to one place on the client, so that their order matters.
     merges_streams: bool
+    # Empty unless the run has several commands. Then `command` and `env` are those of the first.
+    parts: list[Part]
+    # For each command, the directory with its files in the archive of an earlier run. "" is the top.
+    sources: list[str]
+    finds_metrics: bool
 
 
-class End(TypedDict):
+class End(TypedDict, total=False):
     exit_code: int
     # What the command has made that does not come back.
     notes: list[str]
+    # The numbers of its metrics.json. One that is not finite is a text.
+    metrics: dict[str, float | str]
+    # For one of several commands: its time, and whether it was stopped with the whole run.
+    seconds: float
+    is_interrupted: bool
+    # For a run with several commands, whose page reads only this file. None for one that was killed.
+    parts: list[End | None]
+
+
+def part_directory(number: int) -> str:
+    return f"{PARTS}/{number}"
 
 
 def is_private(name: str) -> bool:

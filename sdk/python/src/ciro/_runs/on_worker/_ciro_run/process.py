@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 from . import programs
 from .background import QUIET_SECS, Activity
-from .plan import COMMAND_MARK, FAILED, INTERRUPTED, LOG, Plan
+from .plan import FAILED, INTERRUPTED, LOG, SIGNAL_CODES, Plan
 
 _POLL_SECS = 0.1
 # Without output there is nothing to wait for, and the command is probably ending.
@@ -36,7 +36,6 @@ _LINGER_SECS = 2
 # After any other end, they get this long while they work.
 _WORK_SECS = 300
 _WAIT_ADVICE = "a script waits for its background processes with `wait`"
-_SIGNAL_CODES = range(129, 193)
 _CANNOT_EXECUTE, _NOT_FOUND = 126, 127
 _PR_CAPBSET_DROP, _CAP_DAC_OVERRIDE = 24, 1
 
@@ -45,9 +44,11 @@ class Ended(NamedTuple):
     # As a shell gives it: 128 plus the number of a signal.
     exit_code: int
     notes: list[str]
+    # Whether the worker has stopped it.
+    is_interrupted: bool = False
 
 
-def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str, stdin: int) -> Ended:
+def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str, stdin: int, mark: str) -> Ended:
     reader, writer = _terminal(*plan["terminal"]) if plan["terminal"] else os.pipe()
     error_reader, error_writer = (reader, writer) if plan["merges_streams"] else os.pipe()
     _obey_file_modes()
@@ -65,11 +66,10 @@ def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str, std
         )
     except OSError as error:
         return Ended(_explain(plan["command"][0], error), [])
-    group = _Group(command.pid)
+    group = _Group(command.pid, has_guests=not plan["parts"])
     signal.signal(signal.SIGTERM, lambda *_: group.interrupt())
     for descriptor in {writer, error_writer}:
         os.close(descriptor)
-    mark = os.path.join(os.path.dirname(outputs), COMMAND_MARK)
     # On a full disk, the worker takes the files for half written in any case.
     with contextlib.suppress(OSError):
         os.symlink(programs.start_time(command.pid), mark)
@@ -78,13 +78,13 @@ def run(plan: Plan, directory: str, variables: dict[str, str], outputs: str, std
         ended = _copy_until_end(group, {error_reader: 2, reader: 1}, log, os.path.realpath(outputs))
     finally:
         os.close(log)
-    was_killed = ended.exit_code in _SIGNAL_CODES and group.interrupted_at is None
+    was_killed = ended.exit_code in SIGNAL_CODES and group.interrupted_at is None
     is_writing = any(programs.is_writing(process, os.path.realpath(outputs)) for process in group.own())
     # After a success, that can only be an idle helper, such as one with its database.
     if not (was_killed or (is_writing and ended.exit_code) or group.has_stopped_work):
         with contextlib.suppress(OSError):
             os.unlink(mark)
-    return ended
+    return ended._replace(is_interrupted=group.was_told_to_stop)
 
 
 def _terminal(columns: int, rows: int) -> tuple[int, int]:
@@ -118,17 +118,20 @@ def _explain(program: str, error: OSError) -> int:
 class _Group:
     """The command and the processes that it has started."""
 
-    def __init__(self, pid: int) -> None:
-        self.pid = pid
+    def __init__(self, pid: int, has_guests: bool) -> None:
+        """Guests belong to no single one of several commands."""
+        self.pid, self._has_guests = pid, has_guests
         self.interrupted_at: float | None = None
         self.notes: list[str] = []
         # Whether processes were stopped that the command had left, and that still worked.
         self.has_stopped_work = False
+        self.was_told_to_stop = False
 
     def interrupt(self) -> None:
+        self.was_told_to_stop = True
         self.interrupted_at = self.interrupted_at or time.monotonic()
         self.send(signal.SIGINT)
-        self.notes += programs.interrupt_guests()
+        self.notes += programs.interrupt_guests() if self._has_guests else []
 
     def stop_work(self, processes: list[programs.Process]) -> None:
         self.interrupted_at = time.monotonic()
@@ -244,4 +247,8 @@ def _reap(pid: int) -> int | None:
         if ended == 0:
             return None
         if ended == pid:
-            return os.WEXITSTATUS(status) if os.WIFEXITED(status) else 128 + os.WTERMSIG(status)
+            return exit_code_of(status)
+
+
+def exit_code_of(status: int) -> int:
+    return os.WEXITSTATUS(status) if os.WIFEXITED(status) else 128 + os.WTERMSIG(status)
