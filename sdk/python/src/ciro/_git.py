@@ -70,6 +70,15 @@ def top_of(directory: Path) -> Path | None:
     return next((above for above in [directory, *directory.parents] if (above / ".git").exists()), None)
 
 
+def has_changes(top: Path) -> bool | None:
+    """A new file counts too. None if git could tell only by running a program that the repository names."""
+    filters = ask(top, "config", "-z", "--name-only", "--get-regexp", r"^filter\.").split("\0")[:-1]
+    if any("=" in key for key in filters):
+        return None
+    switched_off = [word for key in filters for word in ("-c", f"{key}=")]
+    return bool(ask(top, *switched_off, "--no-optional-locks", "status", "--porcelain", "--ignore-submodules=dirty"))
+
+
 def ask(directory: Path, *arguments: str) -> str:
     """Empty without a repository or without git, and after a failure."""
     try:

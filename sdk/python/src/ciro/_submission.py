@@ -61,6 +61,8 @@ class CommonOptions(TypedDict, total=False):
     preemptible: bool
     run: Mapping[str, str]
     confirms_fetch: bool
+    sweep: Mapping[str, Any]
+    starts_from: str
     idle_timeout_secs: int
     sandbox: Mapping[str, Any]
     ssh: str

@@ -2,7 +2,6 @@
 
 import contextlib
 import tempfile
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import IO, Any, NamedTuple
 
@@ -112,15 +111,23 @@ async def _of_result(transport: Transport, run: Run, has_all_files: bool) -> Arc
     return Archive(AsyncResult(transport, run.id, answer), version, bool(run.job.get("output_stored")))
 
 
-@contextlib.asynccontextmanager
-async def downloaded(archive: Archive, directory: Path) -> AsyncIterator[IO[bytes]]:
-    """Yields the verified bytes in a temporary file on the disk of `directory`."""
-    directory.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryFile(dir=directory) as file:
-        with screen.progress("downloading", archive.download.size) as advance:
-            await archive.download._write(file, advance)
-        file.seek(0)
-        yield file
+class Downloads(contextlib.ExitStack):
+    """Keeps each archive in a temporary file until it is closed."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._files: dict[str, IO[bytes]] = {}
+
+    async def of(self, download: Download, directory: Path) -> IO[bytes]:
+        """The verified bytes, on the disk of `directory`."""
+        if download.sha256 not in self._files:
+            directory.mkdir(parents=True, exist_ok=True)
+            file = self.enter_context(tempfile.TemporaryFile(dir=directory))
+            with screen.progress("downloading", download.size) as advance:
+                await download._write(file, advance)
+            self._files[download.sha256] = file
+        self._files[download.sha256].seek(0)
+        return self._files[download.sha256]
 
 
 def why_missing(error: ApiError) -> str:

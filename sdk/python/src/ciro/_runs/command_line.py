@@ -1,5 +1,6 @@
 """Makes the command of a run from the words that the user has typed, and refuses what could not work on a worker."""
 
+import functools
 import itertools
 import os
 import re
@@ -12,6 +13,7 @@ from typing import NamedTuple
 
 from .._errors import CiroError
 from . import uv_run
+from .combinations import Values, fill
 from .own_view import BOTH_FIXES, Lab
 from .packages.home import PYTHON, is_in_environment
 from .references import is_written
@@ -20,6 +22,7 @@ from .selection import Data
 from .uv_run import UvRun
 
 _ASSIGNMENT = re.compile(r"([A-Za-z_]\w*)=(.*)", re.DOTALL)
+SECRET_NAME = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)
 # Every worker has its own.
 _OF_SYSTEM = re.compile(r"/+(|(dev|proc|sys|etc|usr|bin|sbin|lib|lib64)(/.*)?|tmp/?)")
 _TEMPORARY = re.compile(r"(/var)?/tmp/[^/].*")
@@ -52,6 +55,28 @@ def parse(typed: Sequence[str]) -> Command:
         raise CiroError("usage", "the command is missing", "For example: ciro run python train.py")
     _check_program(words[0])
     return Command(words, env, uv)
+
+
+def count_assignments(typed: Sequence[str]) -> int:
+    return len(list(itertools.takewhile(_ASSIGNMENT.fullmatch, typed)))
+
+
+def masked(assignment: str) -> str:
+    """NAME=VALUE for others to read. A password that looks like any word is known only by its variable's name."""
+    name, _, value = assignment.partition("=")
+    return (
+        f"{name}=..."
+        if SECRET_NAME.search(name) and not re.fullmatch(r"[0-9.]{0,5}|true|false|\{.*\}", value)
+        else assignment
+    )
+
+
+def filled(command: Command, values: Values) -> Command:
+    words = [fill(word, values) for word in command.words]
+    if words[0] != command.words[0]:
+        hint = "The packages depend on it. Write: sh -c 'LINE'"
+        raise CiroError("usage", "the command's first word cannot have a placeholder", hint)
+    return Command(words, {name: fill(value, values) for name, value in command.env.items()}, command.uv)
 
 
 def _check_program(program: str) -> None:
@@ -89,17 +114,36 @@ class Placed(NamedTuple):
 
 def place(command: Command, root: Path, data: Sequence[Data], lab: Lab) -> Placed:
     """Makes the paths in a command relative, so that they mean the same on the worker."""
-    program, *arguments = command.words
+    return place_all([command], root, data, lab)[0]
+
+
+def place_all(commands: Sequence[Command], root: Path, data: Sequence[Data], lab: Lab) -> tuple[Placed, list[Command]]:
+    """For the commands of a sweep. The first result has the words and the paths of all of them, for checks."""
+    program = commands[0].words[0]
     if os.path.dirname(program) and (_is_own_program(program) or PYTHON.fullmatch(os.path.basename(program))):
         program = program if _OF_SYSTEM.fullmatch(program) and not _is_own_program(program) else Path(program).name
     paths = _Paths(root, data, lab)
+    in_word, relative = functools.cache(paths.in_word), functools.cache(paths.relative)
     program = program.removesuffix(".exe")
-    words = [paths.in_word("", program) if os.path.dirname(program) else program]
-    words += [paths.in_word(*pair) for pair in itertools.pairwise([program, *arguments])]
-    env = {name: paths.relative(value) for name, value in command.env.items()}
+    first = in_word("", program) if os.path.dirname(program) else program
+    placed = []
+    for command in commands:
+        words = [first, *(in_word(*pair) for pair in itertools.pairwise([program, *command.words[1:]]))]
+        placed.append(Command(words, {name: relative(value) for name, value in command.env.items()}, command.uv))
+    words, env = words_of_all(placed), placed[0].env
     # Such as in the line of `sh -c`, or in a list of paths.
     within = [path for text in [*words, *env.values()] for path in lab.paths_in(text)]
-    return Placed(words, env, paths.named, within, paths.temporary)
+    return Placed(words, env, paths.named, within, paths.temporary), placed
+
+
+def words_of_all(commands: Sequence[Command]) -> list[str]:
+    """The first command, and then each other word with the one before it, and each other variable."""
+    first = commands[0]
+    pairs = dict.fromkeys(pair for it in commands for pair in itertools.pairwise(it.words))
+    variables = dict.fromkeys(item for it in commands for item in it.env.items())
+    known = {*itertools.pairwise(first.words)}
+    others = [word for pair in pairs if pair not in known for word in pair]
+    return [*first.words, *others, *(f"{name}={value}" for name, value in variables if first.env[name] != value)]
 
 
 class _Paths:

@@ -4,7 +4,6 @@ On a terminal it asks about each missing input. Elsewhere it refuses, and names 
 """
 
 import os
-import re
 import shlex
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -13,13 +12,13 @@ from typing import NamedTuple
 from .. import _credentials, _ignore
 from .._errors import CiroError
 from . import command_line, missing, own_settings, readings, screen, selection
+from .combinations import Values
 from .command_line import Command, Placed
 from .missing import Missing
 from .own_view import Lab
 from .screen import say
 from .selection import Selection
 
-_SECRET_NAME = re.compile(r"KEY|TOKEN|SECRET|PASS|CREDENTIAL|AUTH", re.IGNORECASE)
 _COMPARE_TIMES = ("make", "gmake", "snakemake")
 
 
@@ -38,10 +37,13 @@ class Contents(NamedTuple):
     command: Placed
     files: Selection
     secrets: dict[str, str]
+    # One for each combination.
+    commands: list[Command]
 
 
 class _Attempt(NamedTuple):
     command: Placed
+    commands: list[Command]
     files: Selection
     lacking: list[Missing]
     with_credentials: list[str]
@@ -55,20 +57,26 @@ class _Option(NamedTuple):
         return f"--{self.key} {shlex.quote(_as_typed(self.missing, root))}"
 
 
-def settle(root: Path, typed: Command, wanted: Wanted, is_private: bool, lab: Lab) -> Contents:
+def settle(
+    root: Path, typed: Command, wanted: Wanted, is_private: bool, lab: Lab, combinations: Sequence[Values] = ({},)
+) -> Contents:
     """`is_private`: only admitted or trusted workers can get the run."""
+
+    def all_commands(wanted: Wanted) -> list[Command]:
+        return [command_line.filled(typed._replace(env=wanted.env | typed.env), values) for values in combinations]
 
     def attempt(wanted: Wanted) -> _Attempt:
         data = selection.all_data(wanted.data, root)
         included = [selection.included_path(it, root) for it in wanted.include]
-        command = command_line.place(typed._replace(env=wanted.env | typed.env), root, data, lab)
+        command, commands = command_line.place_all(all_commands(wanted), root, data, lab)
         files = selection.select(root, command.named, data, wanted.exclude, is_private, lab, included)
         found = readings.of_code(root, files.code)
         lacking = missing.find(root, command, files, found, _settled(root, command, wanted))
         private = [name for name, reading in found.items() if reading.has_credentials and name not in files.named]
-        return _Attempt(command, files, lacking, private)
+        return _Attempt(command, commands, files, lacking, private)
 
-    _check_command(typed.words, wanted.env | typed.env)
+    commands = all_commands(wanted)
+    _check_command(command_line.words_of_all(commands), commands[0].env)
     declined = wanted.without
     while (last := attempt(wanted)).lacking:
         if not screen.can_ask():
@@ -79,7 +87,7 @@ def settle(root: Path, typed: Command, wanted: Wanted, is_private: bool, lab: La
         raise _refusal_of_credentials(root, last.with_credentials)
     if (program := Path(last.command.words[0]).name) in _COMPARE_TIMES and not last.files.copy_data():
         say(f"warning: data of that size keeps no times, so {program} cannot tell whether a target is older than it")
-    return Contents(last.command, last.files, wanted.secrets)
+    return Contents(last.command, last.files, wanted.secrets, last.commands)
 
 
 def _check_command(words: Sequence[str], env: dict[str, str]) -> None:
@@ -129,7 +137,9 @@ def _from_here(path: Path) -> str:
 def _option_for(lacking: Missing) -> _Option:
     if not lacking.is_variable:
         return _Option("include", lacking)
-    is_secret = _SECRET_NAME.search(lacking.name) or _credentials.are_in(os.fsencode(os.environ[lacking.name]))
+    is_secret = command_line.SECRET_NAME.search(lacking.name) or _credentials.are_in(
+        os.fsencode(os.environ[lacking.name])
+    )
     return _Option("secret" if is_secret else "env", lacking)
 
 

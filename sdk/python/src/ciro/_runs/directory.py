@@ -8,18 +8,22 @@ Invariants
 """
 
 import contextlib
+import hashlib
 import json
 import os
 import re
 import shutil
 import tempfile
+import urllib.parse
+import uuid
 from collections.abc import Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from .._errors import CiroError
+from .combinations import Values, label_of
 from .on_worker._ciro_run.names import some
-from .run import Run
+from .run import Part, Run
 from .unpacking import name_on_worker
 
 # The earlier versions of files that may be half written, and the files of an attempt that no later one has continued.
@@ -29,18 +33,64 @@ _NEW_RECORD = f"{_RECORD}.new"
 _DRAFT = ".ciro-draft-"
 # With more files, one sync of all disks is faster than one of each file.
 _SYNCED_FILES_MAX = 100
+_NAME_BYTES_MAX = 160
 
 Record = dict[str, Any]
 
 
-def usual_directory(run: Run) -> Path:
-    """Another run may have had the same name."""
-    directory = Path.home() / "ciro-runs" / _as_directory(run.project) / _as_directory(run.name)
-    return directory if _is_free_for(directory, run.id) else directory.with_name(f"{directory.name}-{run.id[-8:]}")
+def directory_for(part: Part, into: Path | None = None) -> Path:
+    """`into` is that of a single run, or that of a sweep. Another run may have had the same name or values."""
+    run = part.run
+    if into and not run.sweep:
+        return into
+    own = _own_directory(run.project, run.name, part.values())
+    if run.sweep and record_in(own).get("job") != part.id():
+        in_sweep = (into or sweep_directory(run.project, run.sweep)) / own.name
+        if _is_free_for(in_sweep, part.id()):
+            return in_sweep
+    return own if _is_free_for(own, part.id()) else own.with_name(f"{own.name}-{run.id[-8:]}{part.number or ''}")
+
+
+def sweep_directory(project: str, sweep: str) -> Path:
+    return Path.home() / "ciro-runs" / _as_directory(project) / _as_directory(sweep)
+
+
+def _own_directory(project: str, name: str, values: Values) -> Path:
+    return sweep_directory(project, name) / _as_values(values)
+
+
+def make_way_for(part: Part, into: Path | None) -> None:
+    """Moves the directory of the run that this one repeats out of that of the sweep, to that run's own name."""
+    run, values = part.run, part.values()
+    if not run.sweep:
+        return
+    taken = (into or sweep_directory(run.project, run.sweep)) / _as_values(values)
+    found = record_in(taken).get("run", {})
+    if found.get("values") == values and found.get("sweep") == run.sweep and found["index"] < run.position()[0]:
+        aside = _own_directory(run.project, found["name"], values)
+        if not os.path.lexists(aside):
+            aside.parent.mkdir(parents=True, exist_ok=True)
+            shutil.move(taken, aside)
 
 
 def _as_directory(name: str) -> str:
     return re.sub(r"[^\w.+-]", "_", name).strip(".")[:100] or "_"
+
+
+def _as_values(values: Values) -> str:
+    """Such as `seed=1,lr=0.1`, which TensorBoard shows as the run's name. Different values give different names."""
+    name = re.sub(
+        r"[^\w.+=,-]|^\.|\.$", lambda found: urllib.parse.quote(found[0], "").replace(".", "%2E"), label_of(values)
+    )
+    encoded = name.encode()
+    if len(encoded) <= _NAME_BYTES_MAX:
+        return name
+    return f"{encoded[:_NAME_BYTES_MAX].decode(errors='ignore')}-{hashlib.sha256(encoded).hexdigest()[:8]}"
+
+
+def check_sweep_directory(directory: Path) -> None:
+    """For one that the user has named. It may have other files, since each combination gets its own directory."""
+    check_directory(directory / uuid.uuid4().hex)
 
 
 def check_directory(directory: Path, job_id: str = "") -> None:
@@ -68,7 +118,7 @@ def record_in(directory: Path) -> Record:
 
 
 def was_fetched(run: Run) -> bool:
-    return bool(record_in(usual_directory(run)).get("has_ended"))
+    return all(record_in(directory_for(part)).get("has_ended") for part in run.parts())
 
 
 def changed_files(directory: Path) -> list[str]:
@@ -125,6 +175,13 @@ def _sync(files: list[Path]) -> None:
     for path in files:
         with path.open("rb+") as file:
             os.fsync(file)
+
+
+def write_file(directory: Path, name: str, text: str) -> None:
+    """For a small file of our own, which is replaced as a whole."""
+    with drafts_in(directory, "") as drafts:
+        (drafts / name).write_text(text, encoding="utf-8")
+        (drafts / name).replace(directory / name)
 
 
 def _write_record(directory: Path, record: Record) -> None:

@@ -1,8 +1,11 @@
-"""`--from`: makes the files of an earlier run the checkpoint that a new one starts from."""
+"""`--from`: makes the files of an earlier run the checkpoint that a new one starts from.
+
+The cluster does that itself for a run that has not ended, once it has completed.
+"""
 
 import os
+import posixpath
 import tempfile
-from pathlib import Path
 from typing import Any
 
 from .. import _tree
@@ -10,9 +13,9 @@ from .._errors import ApiError, CiroError
 from .._transport import Transport
 from .._uploads import Uploads
 from . import ages
-from .archives import LAST, Archive, archives_of, downloaded, of_checkpoint, why_missing
+from .archives import LAST, Archive, Downloads, archives_of, of_checkpoint, why_missing
 from .digests import cache_directory
-from .directory import entries_in, usual_directory
+from .directory import directory_for, entries_in
 from .follow import with_last_save
 from .on_worker._ciro_run.plan import DATA
 from .run import Run
@@ -32,7 +35,7 @@ def check_trust(run: Run) -> None:
 def check_gpus(run: Run) -> None:
     """For a run without `--gpus`, whose program may succeed on the CPU."""
     if gpus := (run.job.get("resources") or {}).get("gpus", 0):
-        detail = f"{run.name} had --gpus {gpus}, and --from takes over no option"
+        detail = f"{run.name} had --gpus {gpus}, and --from takes over its options only for the same command"
         raise CiroError("usage", detail, f"Add --gpus {gpus}, or --gpus 0 to continue without one.")
 
 
@@ -40,7 +43,7 @@ def check_data(run: Run, shared: list[dict[str, Any]]) -> None:
     """Without a part of its data, a program may still succeed."""
     earlier_bytes = _data_bytes(run.job["shared"])
     if earlier_bytes > _data_bytes(shared):
-        detail = f"{run.name} had more data ({size_text(earlier_bytes)}), and --from takes over no option"
+        detail = f"{run.name} had more data ({size_text(earlier_bytes)}), and its options were not taken over"
         raise CiroError("usage", detail, "Repeat its --data, or add --less-data to continue with what is left.")
 
 
@@ -49,7 +52,7 @@ def _data_bytes(shared: list[dict[str, Any]]) -> int:
 
 
 async def archive_of(transport: Transport, run: Run) -> Archive | None:
-    """The newest whole one, if there is any. None if the cluster no longer has it."""
+    """For a run that has ended: the newest whole one, if there is any. None if the cluster no longer has it."""
     run = await with_last_save(transport, run)
     archives = await archives_of(transport, run)
     if run.job.get("files_removed") or archives.loss:
@@ -57,14 +60,10 @@ async def archive_of(transport: Transport, run: Run) -> Archive | None:
     if not archives.newest_first and (saved := run.job.get("saved")):
         say(f"{run.name} has saved nothing itself, so this run gets the files that it started from")
         return of_checkpoint(transport, saved)
-    if not archives.newest_first and not run.has_ended:
-        raise CiroError("no_files", f"{run.name} has not ended, and has not saved yet", "Wait for its first save.")
     if not archives.newest_first:
         raise CiroError("no_files", f"{run.name} has saved no files", "Run the command without --from.")
-    if not run.has_ended:
-        say(f"warning: {run.name} is still running, so this run gets the files of its last save")
     best = archives.newest_first[0]
-    if run.state == "completed" and best.version.stage == LAST:
+    if _takes_newest(run) and best.version.stage == LAST:
         return best
     if archives.earlier:
         say(f"the newest files of {run.name} may be half written, so this run gets those of its last whole save")
@@ -73,15 +72,20 @@ async def archive_of(transport: Transport, run: Run) -> Archive | None:
     return archives.earlier or best
 
 
+def _takes_newest(run: Run) -> bool:
+    """If one of several commands has failed, the others may have completed."""
+    return run.state == "completed" or (len(run.parts()) > 1 and run.error_code() == "exit_code")
+
+
 async def start_from(transport: Transport, run: Run, archive: Archive | None) -> dict[str, Any]:
-    """The field `resume_from`. It takes the archive, and else the directory that the run was fetched to."""
+    """The field `resume_from`. It takes the archive, and else the directories that the run was fetched to."""
     try:
         if archive:
             return await _stored(transport, archive)
     except ApiError as error:
         if not why_missing(error):
             raise
-    return await _from_directory(transport, run, usual_directory(run))
+    return await _from_directories(transport, run)
 
 
 async def _stored(transport: Transport, archive: Archive) -> dict[str, Any]:
@@ -90,18 +94,21 @@ async def _stored(transport: Transport, archive: Archive) -> dict[str, Any]:
         # It asks for one byte, because a checkpoint in parts is no file that could be uploaded.
         (await transport.open(f"/files/{file['sha256']}", headers={"Range": "bytes=0-0"})).close()
         return file
-    async with downloaded(archive, cache_directory()) as content:
+    with Downloads() as downloads:
+        content = await downloads.of(archive.download, cache_directory())
         return await Uploads(transport).upload_file(os.fdopen(os.dup(content.fileno()), "rb"))
 
 
-async def _from_directory(transport: Transport, run: Run, directory: Path) -> dict[str, Any]:
-    entries = entries_in(directory, run.id, takes_newest=run.state == "completed")
-    if not entries:
-        detail = f"the files of {run.name} are gone from the cluster, and they are not in {directory}"
-        raise CiroError(
-            "no_files", detail, "If you have them elsewhere, copy them into the project, and leave out --from."
-        )
-    say(f"the cluster no longer has the files of {run.name}, so this run gets those in {directory}")
+async def _from_directories(transport: Transport, run: Run) -> dict[str, Any]:
+    entries = []
+    for part in run.parts():
+        directory = directory_for(part)
+        if not (found := entries_in(directory, part.id(), _takes_newest(run))):
+            detail = f"the files of {run.name} are gone from the cluster, and they are not in {directory}"
+            hint = "If you have them elsewhere, copy them into the project, and leave out --from."
+            raise CiroError("no_files", detail, hint)
+        say(f"the cluster no longer has the files of {run.name}, so this run gets those in {directory}")
+        entries += [(posixpath.join(part.directory_in_archive(), name), path) for name, path in found]
     cache_directory().mkdir(parents=True, exist_ok=True)
     archive = tempfile.TemporaryFile(dir=cache_directory())
     _tree.pack(entries, archive)

@@ -9,9 +9,9 @@ from .._amounts import Currency
 from .._errors import CiroError
 from .._functions.packages import installed
 from .._transport import Transport
-from . import fetch, utilization
+from . import fetch, record, utilization
 from .archives import LAST, PERIODIC
-from .directory import EARLIER, OF_ATTEMPT, usual_directory
+from .directory import EARLIER, OF_ATTEMPT
 from .fetch import Fetched
 from .on_worker._ciro_run.names import some
 from .on_worker._ciro_run.plan import LOG
@@ -24,7 +24,7 @@ _TAIL_BYTES = 4096
 # A launcher such as torchrun prints much after the error of each of its processes.
 _LONG_TAIL_BYTES = 64 << 10
 _OLDER = (f"{EARLIER}/", OF_ATTEMPT)
-_CONTINUE = "`ciro run --from {name} OPTIONS COMMAND` continues from its files."
+_CONTINUE = "`ciro run --from {name} COMMAND` continues from its files."
 
 
 def tell_end(run: Run, currency: Currency) -> Outcome:
@@ -39,18 +39,49 @@ def tell_end(run: Run, currency: Currency) -> Outcome:
     return outcome
 
 
-async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool:
-    """Fetches the files, and says where they are. Returns whether none of those that were saved is missing."""
+async def fetch_with_records(
+    transport: Transport, run: Run, into: Path | None, records: record.Writer
+) -> list[Fetched | None]:
+    """As `fetch.fetch`. An error says how to try again."""
     try:
-        fetched = await fetch.fetch(transport, run, into or usual_directory(run))
+        all_fetched = await fetch.fetch(transport, run, into)
+        for part, fetched in zip(run.parts(), all_fetched, strict=True):
+            if fetched:
+                await records.write(part, fetched)
     except (CiroError, OSError) as error:
         again = f"They stay in the cluster, and `ciro fetch {run.name}` tries again."
         detail, hint = (error.detail, error.hint or again) if isinstance(error, CiroError) else (str(error), again)
         raise CiroError("not_fetched", f"the files of {run.name} were not fetched: {detail}", hint) from None
-    losses = [*(fetched.losses if fetched else []), *_on_failed_save(run, fetched)]
-    if fetched:
-        for sentence in utilization.on_whole_run(run, fetched.directory):
+    return all_fetched
+
+
+async def bring_files(transport: Transport, run: Run, into: Path | None, currency: Currency) -> bool:
+    """Fetches the files, and says where they are. Returns whether none of those that were saved is missing."""
+    all_fetched = await fetch_with_records(transport, run, into, record.Writer(transport, currency))
+    if first := all_fetched[0]:
+        for sentence in await on_use(transport, run, first):
             say(sentence)
+    return all([await _tell_fetched(transport, run, fetched) for fetched in all_fetched])
+
+
+async def on_use(transport: Transport, run: Run, fetched: Fetched) -> list[str]:
+    advice = await utilization.on_sharing(transport, run, fetched.use)
+    return [*utilization.on_whole_run(run, fetched.use), *[advice] * bool(advice)]
+
+
+def losses_of(run: Run, fetched: Fetched | None) -> list[str]:
+    return [*(fetched.losses if fetched else []), *_on_failed_save(run, fetched)]
+
+
+async def on_failure(transport: Transport, run: Run, fetched: Fetched) -> str:
+    """Advice by the end of the command's output. It may be empty."""
+    end = _end_of(fetched.directory / LOG)
+    return _on_missing_module(end) or await utilization.on_lack_of_gpu_memory(transport, run, end)
+
+
+async def _tell_fetched(transport: Transport, run: Run, fetched: Fetched | None) -> bool:
+    losses = losses_of(run, fetched)
+    if fetched:
         _tell_files(fetched, run)
     elif run.seconds() is not None or not run.has_ended:
         every = duration_text(run.job["save_every_secs"])
@@ -63,10 +94,8 @@ async def bring_files(transport: Transport, run: Run, into: Path | None) -> bool
         say(f"warning: {note}")
     if fetched and fetched.lacks_saved_files and run.awaits_fetch():
         say(f"The run stays unfetched. `ciro rm --yes {run.name}` gives the missing files up.")
-    if fetched and run.exit_code():
-        end = _end_of(fetched.directory / LOG)
-        if advice := _on_missing_module(end) or await utilization.on_lack_of_gpu_memory(transport, run, end):
-            say(advice)
+    if fetched and run.exit_code() and (advice := await on_failure(transport, run, fetched)):
+        say(advice)
     if fetched and run.has_ended and run.exit_code() is None:
         say(_CONTINUE.format(name=run.name))
     return not losses

@@ -10,17 +10,18 @@ Invariants
 import contextlib
 import json
 import shutil
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 from .._errors import ApiError, CiroError
 from .._transport import Transport
-from .archives import LAST, Archive, Archives, Version, archives_of, downloaded, why_missing
-from .directory import EARLIER, OF_ATTEMPT, changed_files, drafts_in, place, record_in
-from .on_worker._ciro_run.plan import CHANGES, LOG
-from .run import Run, read
+from .archives import LAST, Archive, Archives, Downloads, Version, archives_of, why_missing
+from .directory import EARLIER, OF_ATTEMPT, changed_files, directory_for, drafts_in, make_way_for, place, record_in
+from .on_worker._ciro_run.plan import CHANGES, LOG, SIGNAL_CODES, End
+from .run import Part, Run, read
 from .screen import say
-from .unpacking import SUMMARY, Draft
+from .unpacking import Draft
 
 _REMOVED = "they were given up with `ciro rm`, or by an administrator"
 
@@ -38,18 +39,33 @@ class Fetched(NamedTuple):
     losses: list[str]
     # Whether the cluster or a worker may still have such files.
     lacks_saved_files: bool = False
+    end: End | None = None
+    # The means and the peaks of the attempt.
+    use: Mapping[str, float] = {}
 
 
-async def fetch(transport: Transport, run: Run, directory: Path) -> Fetched | None:
-    """None if the run has saved nothing."""
+class _Target(NamedTuple):
+    part: Part
+    directory: Path
+    # The commands of a run share them.
+    downloads: Downloads
+
+
+async def fetch(transport: Transport, run: Run, into: Path | None) -> list[Fetched | None]:
+    """One item for each of the run's commands. It is None if the run has saved nothing."""
+    for part in run.parts():
+        make_way_for(part, into)
+    directories = [directory_for(part, into) for part in run.parts()]
     if run.job.get("files_removed"):
-        return _fetched_before(directory, run, "has no files any more", _REMOVED)
+        return [_fetched_before(directory, run, "has no files any more", _REMOVED) for directory in directories]
     archives = await archives_of(transport, run)
     try:
-        fetched = await _fetch_best(transport, run, archives, directory)
+        with Downloads() as downloads:
+            targets = [_Target(part, directories[part.number], downloads) for part in run.parts()]
+            fetched = [await _fetch_best(transport, archives, target) for target in targets]
     except _Moved as moved:
-        return await fetch(transport, moved.run, directory)
-    if run.has_ended and not (fetched and fetched.lacks_saved_files):
+        return await fetch(transport, moved.run, into)
+    if run.has_ended and not any(it and it.lacks_saved_files for it in fetched):
         await _confirm(transport, run, archives)
     return fetched
 
@@ -61,13 +77,14 @@ class _Moved(Exception):
         self.run = run
 
 
-async def _fetch_best(transport: Transport, run: Run, archives: Archives, directory: Path) -> Fetched | None:
+async def _fetch_best(transport: Transport, archives: Archives, target: _Target) -> Fetched | None:
+    run, directory = target.part.run, target.directory
     loss, is_missed = archives.loss, False
     for archive in archives.newest_first:
         if archive.version < _version_in(directory, run) or _has_all_of(directory, archive):
             break
         try:
-            fetched = await _bring(run, archive, archives, directory, loss)
+            fetched = await _bring(target, archive, archives, loss)
             return fetched._replace(lacks_saved_files=is_missed or fetched.lacks_saved_files)
         except ApiError as error:
             if not why_missing(error):
@@ -118,24 +135,28 @@ def _fetched_before(directory: Path, run: Run, what: str, why: str) -> Fetched:
     ]
     is_whole, notes = record.get("is_whole", True), record.get("notes", [])
     lacks_saved_files = record.get("lacks_saved_files", False)
-    return Fetched(directory, _version_in(directory, run), is_whole, sizes, notes, losses, lacks_saved_files)
+    end, use = record.get("end"), record.get("use", {})
+    return Fetched(directory, _version_in(directory, run), is_whole, sizes, notes, losses, lacks_saved_files, end, use)
 
 
-async def _bring(run: Run, archive: Archive, archives: Archives, directory: Path, loss: str) -> Fetched:
+async def _bring(target: _Target, archive: Archive, archives: Archives, loss: str) -> Fetched:
     """`loss` says why this is not the newest archive."""
+    part, directory, run = target.part, target.directory, target.part.run
     is_best = archive is archives.newest_first[0]
-    with drafts_in(directory, run.id) as drafts:
-        newest = await _unpacked(archive, drafts / "newest")
+    with drafts_in(directory, part.id()) as drafts:
+        newest = await _unpacked(archive, drafts / "newest", target)
+        is_whole = _is_whole(archive, part, newest.end)
         sources = {name: newest.root / name for name in newest.sizes}
         losses = newest.on_refused()
-        for place_name, older in _older(run, archives).items() if is_best else []:
+        needs_older = is_best and not (part.has_neighbours() and is_whole and newest.end)
+        for place_name, older in _older(run, archives).items() if needs_older else []:
             try:
-                sources |= await _differing(older, newest, drafts / place_name)
+                sources |= await _differing(older, newest, drafts / place_name, target)
             except ApiError as error:
                 if not why_missing(error):
                     raise
                 losses.append(f"the files for {place_name}/ {why_missing(error)}")
-        if not archive.is_whole and not any(name.startswith(f"{EARLIER}/") for name in sources):
+        if not is_whole and not any(name.startswith(f"{EARLIER}/") for name in sources):
             sources |= _set_aside(directory, newest, drafts / "replaced")
         lacks_saved_files = bool(losses)
         # The notice of a result would name the files that are gone.
@@ -146,14 +167,25 @@ async def _bring(run: Run, archive: Archive, archives: Archives, directory: Path
             )
         sizes = {name: source.stat().st_size for name, source in sources.items() if _is_shown(name)}
         about = {"version": archive.version, "sha256": archive.download.sha256, "has_ended": run.has_ended}
-        about |= {"is_whole": archive.is_whole, "notes": newest.notes, "losses": losses}
+        about |= {"is_whole": is_whole, "notes": newest.notes, "losses": losses, "end": newest.end, "use": newest.use}
+        if run.sweep:
+            about["run"] = {"sweep": run.sweep, "values": part.values(), "name": run.name, "index": run.position()[0]}
         place(directory, sources, about | {"lacks_saved_files": lacks_saved_files})
     losses = [loss, *losses] if loss else losses
-    return Fetched(directory, archive.version, archive.is_whole, sizes, newest.notes, losses, lacks_saved_files)
+    return Fetched(
+        directory, archive.version, is_whole, sizes, newest.notes, losses, lacks_saved_files, newest.end, newest.use
+    )
+
+
+def _is_whole(archive: Archive, part: Part, end: End | None) -> bool:
+    """The crash of one command says nothing about the files of the others."""
+    if part.has_neighbours() and end and not end["is_interrupted"]:
+        return end["exit_code"] not in SIGNAL_CODES
+    return archive.is_whole
 
 
 def _is_shown(name: str) -> bool:
-    return name.rpartition("/")[2] not in (CHANGES, SUMMARY)
+    return name.rpartition("/")[2] != CHANGES
 
 
 def _older(run: Run, archives: Archives) -> dict[str, Archive]:
@@ -162,16 +194,15 @@ def _older(run: Run, archives: Archives) -> dict[str, Archive]:
     return older | ({EARLIER: archives.earlier} if archives.earlier else {})
 
 
-async def _unpacked(archive: Archive, root: Path) -> Draft:
-    draft = Draft(root)
-    async with downloaded(archive, root.parent) as file:
-        draft.unpack(file)
+async def _unpacked(archive: Archive, root: Path, target: _Target) -> Draft:
+    draft = Draft(root, target.part.number if target.part.has_neighbours() else None)
+    draft.unpack(await target.downloads.of(archive.download, target.directory))
     return draft
 
 
-async def _differing(archive: Archive, newest: Draft, root: Path) -> dict[str, Path]:
+async def _differing(archive: Archive, newest: Draft, root: Path, target: _Target) -> dict[str, Path]:
     """The files of an older archive that the newest one has changed or lacks, under the name of `root`."""
-    draft = await _unpacked(archive, root)
+    draft = await _unpacked(archive, root, target)
     draft.drop_files_in(newest)
     return {f"{root.name}/{name}": root / name for name in draft.sizes if name != LOG or root.name != EARLIER}
 

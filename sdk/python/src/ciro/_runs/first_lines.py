@@ -1,17 +1,19 @@
 """The first lines of a run: what is sent, what is left out, and what the run may cost."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from .. import _tree
 from .._functions.packages.gpus import Torch
 from .money import Funds
+from .offers import Offer
 from .on_worker._ciro_run.names import some
 from .packages import RunPackages
 from .packages.torch_builds import text_of
 from .placement import Placement, Timeout, resources_text
 from .screen import counted, duration_text, say, size_text
 from .selection import MUCH_CODE_BYTES, Entry, Selection, shown
+from .tasks import Group
 
 _LARGE_PACKAGES_BYTES = 100 << 20
 
@@ -91,14 +93,34 @@ def tell_terms(place: Placement, timeout: Timeout, funds: Funds) -> None:
         say(f"warning: it waits until your other jobs release {missing} of the balance; a shorter --timeout needs less")
 
 
+def tell_sweep(groups: Sequence[Group], place: Placement, timeout: Timeout, funds: Funds) -> None:
+    count = sum(map(len, groups))
+    runs = counted(count, "run") if count == len(groups) else f"{count} commands in {counted(len(groups), 'run')}"
+    highest = 0 if funds.is_free else max(_bids(place, timeout.seconds, funds))
+    if not highest:
+        return say(f"sweep: {runs}")
+    if funds.max_price is not None and funds.max_price <= highest:
+        return say(f"sweep: {runs}, which together cost at most {funds.text(funds.max_price * len(groups))}")
+    most = funds.currency.estimate(highest * len(groups))
+    return say(f"sweep: {runs}, which at today's prices together cost at most {most}")
+
+
+def _affordable(place: Placement, seconds: int, funds: Funds) -> list[Offer]:
+    offers = [it for it in place.offers if funds.max_price is None or place.bid(it, seconds) <= funds.max_price]
+    return offers or place.offers
+
+
+def _bids(place: Placement, seconds: int, funds: Funds) -> list[float]:
+    return [place.bid(it, seconds) * (1 + (it["busy_percent"] or 0) / 100) for it in _affordable(place, seconds, funds)]
+
+
 def _price_text(place: Placement, seconds: int, funds: Funds) -> str:
     if funds.is_free:
         return "it is free, because you have no balance"
-    offers = [it for it in place.offers if funds.max_price is None or place.bid(it, seconds) <= funds.max_price]
-    bids = [place.bid(it, seconds) * (1 + (it["busy_percent"] or 0) / 100) for it in offers or place.offers]
+    bids = _bids(place, seconds, funds)
     if not max(bids):
         return "it is free at today's prices"
-    prices = sorted(map(place.hourly_price, offers or place.offers))
+    prices = sorted(map(place.hourly_price, _affordable(place, seconds, funds)))
     hourly = " to ".join(dict.fromkeys(map(funds.currency.estimate, [prices[0], prices[-1]])))
     if funds.max_price is not None and funds.max_price <= max(bids):
         return f"{hourly} an hour, and at most {funds.text(funds.max_price)}"

@@ -1,125 +1,139 @@
-"""Turns a command and its options into the submission of a run. It refuses all that it can before it uploads."""
+"""Turns a command and its options into the submissions of runs. It refuses all that it can before it uploads."""
 
 import asyncio
-import base64
+import itertools
 import json
-import random
-import re
-import shlex
-import shutil
-import sys
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .._errors import CiroError
+from .. import _git
+from .._errors import ApiError, CiroError
 from .._transport import Transport
 from . import (
     command_line,
     contents,
     earlier,
+    fields,
     first_lines,
     gpu_variable,
     offers,
+    origin,
     own_view,
     packages,
     parcel,
     placement,
-    run,
+    screen,
     selection,
     shares,
     standard_input,
 )
+from .combinations import Values, fill
 from .command_line import Placed
-from .contents import Wanted
 from .money import Funds, funds_of
-from .on_worker._ciro_run.plan import RECONNECT_SECS, RUNNER, SECRETS, Plan, Python
+from .on_worker._ciro_run.plan import ORIGIN, Head, Python
+from .options import LEVEL, Options, Settled
+from .origin import Origin
 from .packages import RunPackages, home
 from .packages.planning import Workers
 from .packages.torch_builds import Gpu
 from .placement import Placement, Wishes
-from .screen import is_same_place, size_text
+from .run import Run
+from .screen import size_text
 from .selection import Selection
+from .tasks import Group
 
-_GRACE_SECS = 30
-_LEVEL_THAT_KEEPS_FILES = _LEVEL_WITH_IDLE_TIMEOUTS = 9
 _GPU_OPTIONS = ("--gpus", "--gpu-memory", "--gpu-model")
-_LABEL_BYTES_MAX = 4000
-_NAME_LETTERS = "abcdefghjkmnpqrstuvwxyz23456789"
-
-
-class Options(NamedTuple):
-    # None for a shell.
-    command: list[str] | None
-    wishes: Wishes
-    name: str | None
-    timeout_secs: int | None
-    max_price: str | None
-    # False if the run has no GPU only by default.
-    names_gpus: bool
-    wanted: Wanted
-    requirements: list[Path]
-    has_packages: bool
-    # The paths of `--needs`.
-    needs: list[str]
-    has_fresh_cache: bool
-    # The name of the run to start from.
-    earlier: str | None
-    allows_less_data: bool
-    is_resumable: bool
-    is_preemptible: bool
-    priority: int | None
-    save_every_secs: int
-    is_detached: bool
-    permits_ssh: bool
+_UNCONFIRMED_MAX = 100
 
 
 class Prepared(NamedTuple):
-    """The cluster has all files of the job."""
+    """The cluster has all files of the jobs."""
 
-    submission: dict[str, Any]
+    # One for each group, without a name.
+    submissions: list[dict[str, Any]]
     funds: Funds
     # Whether the cluster will keep the run's files until they are fetched.
     awaits_fetch: bool
 
 
-async def prepare(transport: Transport, options: Options) -> Prepared:
-    root = selection.find_root()
-    typed = _command_of(options)
+async def prepare(transport: Transport, options: Options, groups: list[Group]) -> Prepared:
+    """It checks, reads and uploads once, however many groups there are."""
+    settled = await _settle(transport, options, groups)
+    files, funds, site = settled.contents.files, settled.funds, settled.site
+    head = selection.head_of(settled.root)
+    made_from = _origin_of(options, settled, head)
+    of_origin = parcel.Json(ORIGIN, made_from)
+    has_input = settled.input_kind == "sent"
+    pieces = parcel.pieces_of(files, site, settled.cluster["max_file_bytes"], has_input, [of_origin])
+    place = _with_cache(settled.place, sum(piece.size for piece in pieces), files)
+    sources = _sources_of(groups)
+    archives = {run.id: await earlier.archive_of(transport, run) for run in sources if run.has_ended}
+    place = _with_disk(place, pieces, max((it.download.size for it in archives.values() if it), default=0))
+    timeout = placement.timeout(place, options.timeout_secs, funds)
+    first_lines.tell_terms(place, timeout, funds)
+    if groups[0][0].values:
+        first_lines.tell_sweep(groups, place, timeout, funds)
+        _confirm(groups, options)
+
+    parcel.read(pieces)
+    shared = [piece.item() for piece in pieces]
+    for source in [] if options.allows_less_data else sources:
+        earlier.check_data(source, shared)
+    await parcel.upload(transport, pieces)
+    origin.remember(made_from, of_origin.sha256)
+    starts: dict[str, dict[str, Any]] = {run.id: {"starts_from": run.id} for run in sources}
+    for run in (run for run in sources if run.has_ended):
+        starts[run.id] = {"resume_from": await earlier.start_from(transport, run, archives[run.id])}
+        # The files may have come from this machine.
+        _with_disk(place, pieces, starts[run.id]["resume_from"]["size"])
+
+    common = {**fields.of_all(options, settled, place), "timeout_secs": timeout.seconds, "shared": shared}
+    plan, commands = fields.plan_of_all(options, settled, head), iter(settled.contents.commands)
+    submissions = []
+    for group in groups:
+        own = fields.of_group(group, list(itertools.islice(commands, len(group))), plan, options)
+        submissions.append(common | own | (starts[group[0].source.run.id] if group[0].source else {}))
+    return Prepared(submissions, funds, settled.awaits_fetch)
+
+
+async def _settle(transport: Transport, options: Options, groups: list[Group]) -> Settled:
+    root, sources = selection.find_root(), _sources_of(groups)
+    combinations = [task.values for group in groups for task in group]
+    typed = _command_of(options, combinations, has_earlier_files=bool(sources))
     worker = options.wishes.worker
     offered = offers.of_chosen_worker(transport, worker) if worker else offers.read(transport)
     cluster, caller = await asyncio.gather(offered, transport.call("GET", "/access/me"))
-    if options.wishes.idle_timeout_secs and cluster["feature_level"] < _LEVEL_WITH_IDLE_TIMEOUTS:
-        raise CiroError("usage", "--idle-timeout needs a newer cluster", "Ask the operator to raise its feature level.")
+    _check_level(cluster["feature_level"], options, groups)
     is_private = cluster["closed"] or options.wishes.trusted
     if options.wanted.secrets and not is_private:
         raise CiroError("usage", "any stranger's worker could read the secrets", "Add --trusted.")
+    if options.notify:
+        await _check_address(transport, options.notify)
     lab = own_view.lab_of(cluster, bool(caller["client"]), options.wishes.image)
-    command, files, secrets = contents.settle(root, typed, options.wanted, is_private, lab)
-    of_lab = [*options.needs, *command.of_lab, *files.links.values()]
-    needs = _needs_of(options, command, secrets, lab, of_lab)
-    funds, name = await asyncio.gather(
-        funds_of(transport, caller["prepaid"], options.max_price), _free_name(transport, options, command)
-    )
-    confirms_fetch = cluster["feature_level"] >= _LEVEL_THAT_KEEPS_FILES
-    if confirms_fetch and caller["client"]:
+    found = contents.settle(root, typed, options.wanted, is_private, lab, combinations)
+    of_lab = [*options.needs, *found.command.of_lab, *found.files.links.values()]
+    needs = _needs_of(options, found.command, found.secrets, lab, of_lab)
+    funds = await funds_of(transport, caller["prepaid"], options.max_price)
+    awaits_fetch = cluster["feature_level"] >= LEVEL and bool(caller["client"])
+    if awaits_fetch:
         await _check_unfetched(transport)
-    start = await _start_of(transport, options, cluster["closed"])
+    for source in sources:
+        _check_source(source, options, cluster["closed"])
     limit = {} if options.is_preemptible else await shares.own_limit(transport)
     at_home = home.find(typed.words[0], typed.uv, root) if options.has_packages else home.own()
     wishes = options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs, python=at_home.minor_version())
-    wishes = wishes._replace(may_install=wishes.may_install and lab.has_own_views)
+    wishes = _for_commands(wishes, max(map(len, groups)))._replace(may_install=wishes.may_install and lab.has_own_views)
     place = _place(cluster, wishes)
     placement.timeout(place, options.timeout_secs, funds)
     shares.check_limit(limit, place.resources)
 
-    first_lines.tell_files(root, files)
+    first_lines.tell_files(root, found.files)
     first_lines.tell_lab(of_lab)
     input_kind = "empty" if options.command is None else standard_input.kind()
     if input_kind == "sent":
         first_lines.tell_input(standard_input.size())
-    sources = [Path(entry.path) for entry in files.code if entry.is_file()]
-    project = packages.Project(root, Path.cwd(), command.words, sources, options.requirements, at_home, typed.uv)
+    code = [Path(entry.path) for entry in found.files.code if entry.is_file()]
+    project = packages.Project(root, Path.cwd(), found.command.words, code, options.requirements, at_home, typed.uv)
     site = _packages_of(project, wishes, place) if options.has_packages else None
     first_lines.tell_packages(site)
     if site and site.torch and wishes.gpus:
@@ -127,48 +141,48 @@ async def prepare(transport: Transport, options: Options) -> Prepared:
         first_lines.tell_torch(site.torch, place, able)
     if site and site.recipe:
         needs = needs or lab.needs_for([])
-    pieces = parcel.pieces_of(files, site, cluster["max_file_bytes"], input_kind == "sent")
-    place = _with_cache(place, sum(piece.size for piece in pieces), files)
-    start_archive = await earlier.archive_of(transport, start) if start else None
-    place = _with_disk(place, pieces, start_archive.download.size if start_archive else 0)
-    timeout = placement.timeout(place, options.timeout_secs, funds)
-    first_lines.tell_terms(place, timeout, funds)
+    python = _python_of(project, wishes, place, site)
+    return Settled(root, cluster, found, funds, wishes, place, needs, site, python, input_kind, awaits_fetch)
 
-    parcel.read(pieces)
-    shared = [piece.item() for piece in pieces]
-    if start and not options.allows_less_data:
-        earlier.check_data(start, shared)
-    await parcel.upload(transport, pieces)
-    plan = _plan(options, root, command, _python_of(project, wishes, place, site))
-    plan["links"] = files.links
-    plan["input"] = input_kind
-    if start:
-        plan["earlier_run_ns"] = int(run.time_of(start.job["submitted_at"]) * 1e9)
-        plan["included"] = [selection.name_of(selection.included_path(it, root), root) for it in options.wanted.include]
-    submission = {
-        **_fields_of_options(options),
-        **_fields_of_type(place, secrets),
-        **_requirements(options.wishes, cluster.get("worker_ids")),
-        "name": name,
-        "run": {"project": _cut(root.name, 255), "command": _cut(shlex.join(command.words), _LABEL_BYTES_MAX)},
-        "timeout_secs": timeout.seconds,
-        "shared": shared,
-        "payload": base64.b64encode(json.dumps(plan).encode()).decode(),
+
+def _sources_of(groups: list[Group]) -> list[Run]:
+    return list({group[0].source.run.id: group[0].source.run for group in groups if group[0].source}.values())
+
+
+def _for_commands(wishes: Wishes, count: int) -> Wishes:
+    """The options are for each command."""
+    cpus = wishes.cpus and round(wishes.cpus * count, 3)
+    return wishes._replace(commands=count, cpus=cpus, ram_mb=wishes.ram_mb and wishes.ram_mb * count)
+
+
+def _check_level(level: int, options: Options, groups: list[Group]) -> None:
+    wanted = {
+        "--idle-timeout": options.wishes.idle_timeout_secs,
+        "--notify": options.notify,
+        "a sweep": groups[0][0].values,
+        "--from with a run that has not ended": any(not run.has_ended for run in _sources_of(groups)),
     }
-    if needs:
-        submission["sandbox"] = {"directories": needs.directories, "fresh_cache": options.has_fresh_cache}
-    if confirms_fetch:
-        submission["confirms_fetch"] = True
-    if options.is_resumable and (price := funds.price_to_continue()):
-        submission["max_price"] = str(price)
-    elif options.max_price is not None:
-        submission["max_price"] = str(funds.max_price)
-    if start:
-        submission["resume_from"] = await earlier.start_from(transport, start, start_archive)
-        # The files may have come from this machine.
-        _with_disk(place, pieces, submission["resume_from"]["size"])
-    awaits_fetch = confirms_fetch and bool(caller["client"])
-    return Prepared(submission, funds, awaits_fetch)
+    if level < LEVEL and (what := next((text for text, is_used in wanted.items() if is_used), None)):
+        raise CiroError("usage", f"{what} needs a newer cluster", "Ask the operator to raise its feature level.")
+
+
+async def _check_address(transport: Transport, url: str) -> None:
+    body = json.dumps({"callback_url": url}).encode()
+    try:
+        await transport.call("POST", "/callbacks/check", body=body, headers={"Content-Type": "application/json"})
+    except ApiError as error:
+        hint = "The operator has set callbacks.enabled = false." if error.code == "not_available" else error.hint
+        raise CiroError(error.code, error.detail.replace("callback_url", "--notify"), hint) from None
+
+
+def _confirm(groups: list[Group], options: Options) -> None:
+    count = sum(map(len, groups))
+    if count <= _UNCONFIRMED_MAX or options.is_confirmed:
+        return
+    if not screen.can_ask():
+        raise CiroError("not_confirmed", f"a sweep of more than {_UNCONFIRMED_MAX} needs a confirmation", "Add --yes.")
+    if not screen.ask(f"Start all {count}?"):
+        raise CiroError("not_confirmed", "nothing was started")
 
 
 def _place(cluster: offers.Cluster, wishes: Wishes) -> Placement:
@@ -180,15 +194,11 @@ def _place(cluster: offers.Cluster, wishes: Wishes) -> Placement:
         raise CiroError(error.code, f"with --worker {wishes.worker}, {error.detail}", error.hint) from None
 
 
-async def _start_of(transport: Transport, options: Options, is_closed: bool) -> run.Run | None:
-    if not options.earlier:
-        return None
-    start = await run.named(transport, options.earlier)
+def _check_source(run: Run, options: Options, is_closed: bool) -> None:
     if not is_closed and options.wishes.trusted:
-        earlier.check_trust(start)
+        earlier.check_trust(run)
     if not options.names_gpus:
-        earlier.check_gpus(start)
-    return start
+        earlier.check_gpus(run)
 
 
 async def _check_unfetched(transport: Transport) -> None:
@@ -197,10 +207,11 @@ async def _check_unfetched(transport: Transport) -> None:
         raise CiroError("unfetched_runs", refusal, hint)
 
 
-def _command_of(options: Options) -> command_line.Command:
+def _command_of(options: Options, combinations: list[Values], has_earlier_files: bool) -> command_line.Command:
     command = command_line.parse(["bash"] if options.command is None else options.command)
-    if not options.earlier:
-        command_line.check_script(command.words)
+    for start in {tuple(fill(word, values) for word in command.words[:2]) for values in combinations}:
+        if not has_earlier_files:
+            command_line.check_script(start)
     late = [option for word in command.words if (option := word.partition("=")[0]) in _GPU_OPTIONS]
     if late and not options.names_gpus:
         detail = f"the run would get no GPU, because {late[0]} stands after the command's first word"
@@ -219,16 +230,6 @@ def _needs_of(
         raise CiroError("outside_project", detail, "For results, name a path inside the project.")
     is_needed = of_lab or names_gpus or command.temporary or (options.has_fresh_cache and lab.has_own_views)
     return lab.needs_for(of_lab) if is_needed else None
-
-
-async def _free_name(transport: Transport, options: Options, command: Placed) -> str:
-    if options.name:
-        if await run.newest(transport, name=options.name):
-            raise CiroError("name_taken", f"you have a run with the name {options.name}", "Choose another --name.")
-        return options.name
-    script = next((path.stem for path in command.named if path.suffix in (".py", ".sh")), Path(command.words[0]).name)
-    stem = re.sub("[^a-z0-9]+", "-", script.lower() if options.command else "shell")[:20].strip("-") or "run"
-    return f"{stem}-{''.join(random.choices(_NAME_LETTERS, k=5))}"
 
 
 def _packages_of(project: packages.Project, wishes: Wishes, place: Placement) -> RunPackages | None:
@@ -277,40 +278,14 @@ def _with_disk(place: Placement, pieces: list[parcel.Piece], start_bytes: int) -
     raise CiroError("no_worker_fits", detail, hint)
 
 
-def _fields_of_options(options: Options) -> dict[str, Any]:
-    fields = {
-        "save_every_secs": options.save_every_secs,
-        "save_grace_secs": _GRACE_SECS,
-        "resumable": options.is_resumable,
-        "retry": {"exit_is_final": True},
+def _origin_of(options: Options, settled: Settled, head: Head | None) -> Origin:
+    return {
+        **options.invocation,
+        "directory": Path.cwd().relative_to(settled.root).as_posix(),
+        "commit": head["commit"] if head else None,
+        "has_changes": _git.has_changes(settled.root) if head else None,
+        "packages": settled.site.for_record() if settled.site else None,
     }
-    if options.is_preemptible:
-        fields["preemptible"] = True
-    if options.priority:
-        fields["priority"] = options.priority
-    if options.permits_ssh:
-        fields["ssh"] = "required" if options.wishes.needs_ssh else "allowed"
-    if options.wishes.idle_timeout_secs:
-        fields["idle_timeout_secs"] = options.wishes.idle_timeout_secs
-    return fields
-
-
-def _requirements(wishes: Wishes, worker_ids: list[str] | None) -> dict[str, Any]:
-    """The field, or nothing."""
-    workers = {key: value for key, value in [("trusted", wishes.trusted), ("only", worker_ids)] if value}
-    wanted = {"workers": workers, "min_gpu_memory_gb": (wishes.gpu_memory_mb or 0) / 1024}
-    requirements = {key: value for key, value in wanted.items() if value}
-    return {"requirements": requirements} if requirements else {}
-
-
-def _fields_of_type(place: Placement, secrets: Mapping[str, str]) -> dict[str, Any]:
-    fields = {"type": place.type(), "resources": place.resources}
-    if secrets:
-        fields["secrets"] = {SECRETS: json.dumps(secrets)}
-    if not place.image:
-        return fields
-    arguments = [f"/work/{RUNNER}/ciro_runner.py", "/work", "/work/outputs"]
-    return fields | {"image": place.image, "entrypoint": "python3", "args": arguments, "outputs": True}
 
 
 def _python_of(project: packages.Project, wishes: Wishes, place: Placement, site: RunPackages | None) -> Python | None:
@@ -324,28 +299,3 @@ def _python_of(project: packages.Project, wishes: Wishes, place: Placement, site
         "keeps_image_packages": wishes.image is not None,
         "place": prefix.relative_to(project.root).as_posix() if is_inside else "",
     }
-
-
-def _plan(options: Options, root: Path, command: Placed, python: Python | None) -> Plan:
-    has_terminal = sys.stdout.isatty() and sys.stderr.isatty() and not options.is_detached
-    return {
-        "command": [] if options.command is None else command.words,
-        "earlier_run_ns": None,
-        "idle_secs": None if options.is_detached else RECONNECT_SECS,
-        "directory": Path.cwd().relative_to(root).as_posix(),
-        "env": command.env,
-        "project": root.name,
-        "head": selection.head_of(root),
-        "links": {},
-        "included": [],
-        "input": "empty",
-        "temporary": [str(it) for path in map(Path, command.temporary) for it in (path.parent, path) if it.is_dir()],
-        "python": python,
-        "terminal": list(shutil.get_terminal_size()) if has_terminal else None,
-        "merges_streams": options.is_detached or is_same_place(sys.stdout, sys.stderr),
-    }
-
-
-def _cut(text: str, most_bytes: int) -> str:
-    """A label has no control characters."""
-    return re.sub(r"[\x00-\x1f\x7f-\x9f]", " ", text).encode(errors="replace")[:most_bytes].decode(errors="ignore")

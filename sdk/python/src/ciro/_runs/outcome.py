@@ -3,14 +3,16 @@
 import signal
 from typing import NamedTuple
 
-from .on_worker._ciro_run.plan import FAILED, INTERRUPTED
-from .run import Run
+from .on_worker._ciro_run.plan import FAILED, INTERRUPTED, End
+from .run import Part, Run
 from .screen import duration_text
 
 # As `timeout` gives it.
 TIMED_OUT = 124
 _LOST = ("worker_lost", "worker_restarted", "worker_forgot", "lease_expired", "lease_lost")
 _KILLED = 137
+_MORE_MEMORY = "--memory gives it more."
+_WITHOUT_START = ("parent_failed", "parent_lost", "untrusted_files")
 _IDLE = "its GPUs were idle"
 _SIGNALS = {134: "SIGABRT", 135: "SIGBUS", _KILLED: "SIGKILL", 139: "SIGSEGV", 128 + signal.SIGILL: "SIGILL"}
 
@@ -24,22 +26,34 @@ class Outcome(NamedTuple):
     hint: str = ""
 
 
+def of_part(part: Part, end: End | None) -> Outcome:
+    """For a run that has ended. `end` is what its files say about this command."""
+    if part.has_neighbours() and end and not end.get("is_interrupted"):
+        return _of_exit_code(end["exit_code"])
+    return outcome_of(part.run)
+
+
+def _of_exit_code(exit_code: int) -> Outcome:
+    if exit_code == 0:
+        return Outcome("completed", "has completed", 0)
+    if exit_code == _KILLED:
+        return Outcome("killed", "was killed, probably for lack of memory,", _KILLED, _MORE_MEMORY)
+    if exit_code in _SIGNALS:
+        return Outcome(f"crashed ({_SIGNALS[exit_code]})", f"has crashed with {_SIGNALS[exit_code]}", exit_code)
+    return Outcome(f"exit code {exit_code}", f"has failed with exit code {exit_code}", exit_code)
+
+
 def outcome_of(run: Run) -> Outcome:
     """Of a run that has ended."""
     code, exit_code = run.error_code(), run.exit_code()
-    if run.state == "completed":
-        return Outcome("completed", "has completed", 0)
     if run.state == "cancelled":
         return Outcome("cancelled", "was cancelled", INTERRUPTED)
-    if code == "out_of_memory" or exit_code == _KILLED:
-        phrase = "has run out of memory" if code == "out_of_memory" else "was killed, probably for lack of memory,"
-        return Outcome(
-            "out of memory" if code == "out_of_memory" else "killed", phrase, _KILLED, "--memory gives it more."
-        )
-    if exit_code in _SIGNALS:
-        return Outcome(f"crashed ({_SIGNALS[exit_code]})", f"has crashed with {_SIGNALS[exit_code]}", exit_code)
-    if exit_code:
-        return Outcome(f"exit code {exit_code}", f"has failed with exit code {exit_code}", exit_code)
+    if code == "out_of_memory":
+        return Outcome("out of memory", "has run out of memory", _KILLED, _MORE_MEMORY)
+    if exit_code is not None:
+        return _of_exit_code(exit_code)
+    if code in _WITHOUT_START:
+        return Outcome("never started", "was given up", FAILED, f"{run.job['error']['detail']}.")
     if code == "timeout" and run.job["error"]["detail"].startswith(_IDLE):
         idle = duration_text(run.job.get("idle_timeout_secs", 0))
         hint = f"Its GPUs were idle for {idle}. A longer --idle-timeout allows longer pauses."

@@ -25,8 +25,8 @@ from .on_worker._ciro_run.plan import CODE, DATA, INPUT, RECIPE, RUNNER, TIMES
 from .packages import RunPackages
 from .selection import Entry, Selection, shown
 
-# The limits of a job's shared files, less the names of the runner, the packages, the code, its times and the input.
-_ITEMS_MAX, _DATA_ARCHIVES_MAX = 512, 58
+# The limits of a job's shared files, less the names that are not those of data.
+_ITEMS_MAX, _DATA_ARCHIVES_MAX = 512, 57
 _ARCHIVE_ENTRIES_MAX = 50_000
 # Data is cut into archives of this size, or into this many if they would be more.
 _ARCHIVE_BYTES, _ARCHIVES_WANTED = 256 << 20, 32
@@ -101,7 +101,7 @@ class _Package(Piece):
         return packed.opened(Path(self.entries[0].path))
 
 
-class _Json(Piece):
+class Json(Piece):
     def __init__(self, name: str, value: object) -> None:
         super().__init__(name, [], is_archive=False)
         self._content = json.dumps(value).encode()
@@ -138,11 +138,14 @@ class _Digest:
         self._advance(len(data))
 
 
-def pieces_of(selection: Selection, site: RunPackages | None, file_max: int, has_input: bool = False) -> list[Piece]:
+def pieces_of(
+    selection: Selection, site: RunPackages | None, file_max: int, has_input: bool = False, more: Sequence[Piece] = ()
+) -> list[Piece]:
     """Reads no file. `file_max` is the cluster's limit for one file."""
     pieces = [_runner(), _times(selection.code), *(_Package(path, item) for path, item in (site.files if site else []))]
-    pieces += [_Json(RECIPE, site.recipe)] if site and site.recipe else []
+    pieces += [Json(RECIPE, site.recipe)] if site and site.recipe else []
     pieces += [_Input()] if has_input else []
+    pieces += more
     large = _largest(selection, _ITEMS_MAX - len(pieces) - 1 - _DATA_ARCHIVES_MAX)
     trees = {CODE: selection.code}
     trees.update((f"{DATA}{number}", entries) for number, entries in enumerate(_data_trees(selection, large, file_max)))
@@ -167,7 +170,7 @@ def _runner() -> Piece:
 def _times(code: Sequence[Entry]) -> Piece:
     """An archive has no times, so that equal files are sent once."""
     files = sorted(filter(Entry.is_file, code), key=lambda entry: entry.about.st_mtime_ns)
-    return _Json(TIMES, {entry.name: entry.about.st_mtime_ns for entry in files})
+    return Json(TIMES, {entry.name: entry.about.st_mtime_ns for entry in files})
 
 
 def _largest(selection: Selection, most: int) -> set[str]:

@@ -30,6 +30,7 @@ _WORTHWHILE_SECS = 3600
 # For the upload, and for prices that change meanwhile.
 _MARGIN_SECS, _MARGIN = 300, 0.95
 _GPUS_NAMED_MAX = 6
+_BROKEN_DRIVER = "A GPU whose driver fails is not listed, and `ciro-worker status` on its PC says why."
 
 
 class Wishes(NamedTuple):
@@ -53,6 +54,8 @@ class Wishes(NamedTuple):
     # The name or the id that the user has given.
     worker: str | None = None
     idle_timeout_secs: int | None = None
+    # The commands that share the run. `cpus` and `ram_mb` are for all of them.
+    commands: int = 1
 
     def type_of_python(self) -> str:
         return "python" + self.python.replace(".", "_")
@@ -150,7 +153,7 @@ def _can_install(offer: Offer) -> bool:
 def _with_chosen_gpu(offers: list[Offer], wishes: Wishes) -> list[Offer]:
     by_size = sorted((it for it in offers if it["gpus"]), key=lambda it: -it["gpu_memory_mb"])
     have = "; ".join(list(dict.fromkeys(map(gpu_text, by_size)))[:_GPUS_NAMED_MAX])
-    hint = f"Their GPUs are: {have or 'none'}. `ciro ps --workers` lists them."
+    hint = f"Their GPUs are: {have or 'none'}. `ciro ps --workers` lists them. {_BROKEN_DRIVER}"
     if model := wishes.gpu_model:
         detail = f"no worker for it has a GPU of the model {model}"
         offers = _keep(offers, lambda it: it["gpus"] and has_gpu_model(it, model), detail, hint)
@@ -191,14 +194,14 @@ def _of_one_kind(offers: list[Offer], wishes: Wishes) -> list[Offer]:
 
 
 def _resources(offers: list[Offer], wishes: Wishes) -> tuple[dict[str, Any], str]:
-    usual_cpus, usual_ram_mb = _USUAL[wishes.gpus > 0]
+    usual_cpus, usual_ram_mb = (amount * wishes.commands for amount in _USUAL[wishes.gpus > 0])
     cpus = wishes.cpus or min(usual_cpus, wishes.cpus_limit or usual_cpus)
     ram_mb = wishes.ram_mb or usual_ram_mb
     resources = _for_most_workers(offers, cpus, ram_mb)
     reduced = "" if resources == {"cpus": cpus, "ram_mb": ram_mb} else "to fit the workers"
     if not wishes.gpus:
         return resources, reduced
-    if smaller := _to_start_at_once(offers, wishes, resources):
+    if wishes.commands == 1 and (smaller := _to_start_at_once(offers, wishes, resources)):
         resources, reduced = smaller, "to start at once"
     model = {"gpu_model": wishes.gpu_model} if wishes.gpu_model else {}
     return {**resources, "gpus": wishes.gpus, **model}, reduced

@@ -6,11 +6,13 @@ import re
 import time
 import uuid
 from collections.abc import AsyncGenerator
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._ends import FINAL
 from .._errors import ApiError, CiroError
 from .._transport import Transport
+from .combinations import Values, label_of
+from .on_worker._ciro_run.plan import part_directory
 
 # It is also the name of a directory on any system.
 NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
@@ -28,6 +30,14 @@ class Run:
         self.state: str = job["state"]
         self.attempt: int = job["attempt"]
         self.has_ended = self.state in FINAL
+        self.sweep: str | None = job.get("sweep", {}).get("name")
+
+    def parts(self) -> list["Part"]:
+        return [Part(self, number) for number in range(len(self.job["sweep"]["values"]) if self.sweep else 1)]
+
+    def position(self) -> tuple[int, int, str]:
+        """Sorts by age. The names of runs that were submitted together end with their numbers."""
+        return int(self.job["submitted_index"]), len(self.name), self.name
 
     def machine(self) -> str:
         """Empty while it has none."""
@@ -59,6 +69,29 @@ class Run:
         return 0 if self.state == "completed" else None
 
 
+class Part(NamedTuple):
+    """One command of a run. Only a run of a sweep can have several."""
+
+    run: Run
+    number: int
+
+    def has_neighbours(self) -> bool:
+        return bool(self.run.sweep) and len(self.run.job["sweep"]["values"]) > 1
+
+    def id(self) -> str:
+        return f"{self.run.id}/{self.number}" if self.has_neighbours() else self.run.id
+
+    def values(self) -> Values:
+        texts = self.run.job["sweep"]["values"][self.number] if self.run.sweep else []
+        return dict(text.split("=", 1) for text in texts)
+
+    def label(self) -> str:
+        return label_of(self.values()) or self.run.name
+
+    def directory_in_archive(self) -> str:
+        return part_directory(self.number) if self.has_neighbours() else ""
+
+
 def time_of(text: str) -> float:
     return datetime.datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
 
@@ -67,7 +100,7 @@ async def read(transport: Transport, job_id: str, **query: str | int) -> Run:
     return Run(await transport.call("GET", f"/jobs/{job_id}", query or {"consistency": "linearizable"}))
 
 
-async def own_runs(transport: Transport, **filters: str) -> AsyncGenerator[Run, None]:
+async def own_runs(transport: Transport, **filters: str | int) -> AsyncGenerator[Run, None]:
     """The runs of this client that match the filters of `GET /jobs`. With `order="newest"`, only those in memory."""
     client = (await transport.call("GET", "/access/me"))["client"]
     query: dict[str, str | int] = {"run": "true", "state": "all", "limit": _PAGE, "consistency": "linearizable"}
@@ -96,7 +129,7 @@ async def named(transport: Transport, name: str) -> Run:
     if run := await newest(transport, name=name):
         return run
     if older := [run async for run in own_runs(transport, name=name)]:
-        return max(older, key=lambda run: int(run.job["submitted_index"]))
+        return max(older, key=Run.position)
     with contextlib.suppress(ValueError, KeyError, ApiError):
         return await read(transport, str(uuid.UUID(name)))
     raise CiroError("unknown_run", f"you have no run with the name {name}", "`ciro ps` lists your runs.")

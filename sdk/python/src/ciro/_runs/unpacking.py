@@ -8,6 +8,7 @@ import contextlib
 import errno
 import filecmp
 import json
+import math
 import os
 import re
 import shutil
@@ -18,22 +19,44 @@ from typing import IO
 from .._errors import CiroError
 from . import ages
 from .on_worker._ciro_run.names import some
-from .on_worker._ciro_run.plan import CHANGES, END, HOME, LEFT_OUT, LOG, PROJECT, TEMPORARY, UTILIZATION, is_private
+from .on_worker._ciro_run.plan import (
+    CHANGES,
+    END,
+    HOME,
+    LEFT_OUT,
+    LOG,
+    OWNER,
+    PARTS,
+    PROJECT,
+    TEMPORARY,
+    TEMPORARY_OF_PART,
+    UTILIZATION,
+    End,
+    is_private,
+)
 
 _HOME, _PARENT, TMP = "ciro-home", "ciro-parent", "ciro-tmp"
-SUMMARY = "ciro-utilization.json"
+RECORD = "ciro-run.json"
+# For what a run with several commands has written beside them, as in its installation.
+_SHARED = "shared"
 _VAR_TMP = "var-tmp"
 _TEXT_BYTES_MAX = 16 << 10
+_NUMBERS_BYTES_MAX = 2 << 20
+_METRICS_MAX, _NAME_CHARS_MAX = 100, 80
 _NOT_ON_WINDOWS = re.compile(
     r'[<>:"\\|?*\x00-\x1f]|[ .]$|^(con|prn|aux|nul|com\d|lpt\d|conin\$|conout\$)(?=\.|$)', re.I
 )
 
 
 class Draft:
-    """The files of an archive."""
+    """The files of an archive. With the `number` of one of several commands, only those of that one."""
 
-    def __init__(self, root: Path) -> None:
-        self.root = root
+    def __init__(self, root: Path, number: int | None = None) -> None:
+        self.root, self._number = root, number
+        self.end: End | None = None
+        # The means and the peaks of the attempt.
+        self.use: dict[str, float] = {}
+        self._notes_of_run: list[str] | None = None
         # By their paths below the root.
         self.sizes: dict[str, int] = {}
         # What the runner has noted at the command's end. None if the files were saved before that.
@@ -49,23 +72,44 @@ class Draft:
                     self._add(tar, entry)
         except tarfile.TarError as error:
             raise CiroError("bad_archive", f"the worker's archive is damaged: {error}") from None
+        if self._notes_of_run is not None:
+            self.notes = [*(self.notes or []), *self._notes_of_run * (self._number == 0)]
         for name, modified_ns in ages.times_in(file):
-            if (local := _local_name(tuple(name.split("/"))) or "") in self.sizes:
+            own = self._own_path(tuple(name.split("/")))
+            if own and (local := _local_name(own) or "") in self.sizes:
                 os.utime(self.root / local, ns=(modified_ns, modified_ns))
 
     def _add(self, tar: tarfile.TarFile, entry: tarfile.TarInfo) -> None:
-        parts = PurePosixPath(entry.name).parts
-        if entry.isdir():
+        whole = PurePosixPath(entry.name).parts
+        parts = self._own_path(whole)
+        if entry.isdir() or parts is None:
             return
         content = tar.extractfile(entry) if entry.isfile() and not entry.issparse() else None
         if content is None or not parts or not all(map(_is_safe, parts)):
             self.refused.append(entry.name)
+        elif whole == (END,) and self._number is not None:
+            self._notes_of_run = _notes_in(content.read(_NUMBERS_BYTES_MAX))
         elif parts == (END,):
-            self.notes = _notes_in(content.read(_TEXT_BYTES_MAX))
+            text = content.read(_NUMBERS_BYTES_MAX)
+            self.notes, self.end = _notes_in(text), _end_in(text)
+        elif parts == (UTILIZATION,):
+            self.use = _use_in(content.read(_TEXT_BYTES_MAX))
         elif parts == (LEFT_OUT,):
             self._left_out = content.read(_TEXT_BYTES_MAX).decode(errors="replace")
         elif name := _local_name(parts):
             self._write(name, content, entry)
+
+    def _own_path(self, parts: tuple[str, ...]) -> tuple[str, ...] | None:
+        """The path that it would have in a run of its own. The first command also gets what is nobody's."""
+        if self._number is None or parts in ((END,), (UTILIZATION,), (LEFT_OUT,)):
+            return parts
+        if parts[:1] == (PARTS,):
+            return parts[2:] if parts[1:2] == (str(self._number),) else None
+        if parts[:1] == (TEMPORARY,) and parts[2:] and parts[2].startswith(TEMPORARY_OF_PART):
+            return (*parts[:2], *parts[3:]) if parts[2] == f"{TEMPORARY_OF_PART}{self._number}" else None
+        if self._number or parts in ((CHANGES,), (OWNER,)):
+            return None
+        return parts if parts[:1] == (TEMPORARY,) else (_SHARED, *parts)
 
     def _write(self, name: str, content: IO[bytes], entry: tarfile.TarInfo) -> None:
         path = self.root / name
@@ -117,16 +161,41 @@ def _notes_in(content: bytes) -> list[str]:
     return []
 
 
+def _end_in(content: bytes) -> End | None:
+    """Takes only numbers, and short names for them."""
+    with contextlib.suppress(ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+        told = json.loads(content)
+        end: End = {"exit_code": int(told["exit_code"]) & 0xFF, "is_interrupted": bool(told.get("is_interrupted"))}
+        if "seconds" in told:
+            end["seconds"] = int(told["seconds"] * 1000) / 1000
+        metrics = list(told.get("metrics", {}).items())[:_METRICS_MAX]
+        end["metrics"] = {name[:_NAME_CHARS_MAX]: _number_of(value) for name, value in metrics}
+        return end
+    return None
+
+
+def _number_of(value: float | str) -> float | str:
+    number = float(value)
+    if not math.isfinite(number):
+        return str(number)
+    return int(value) if isinstance(value, int) else number
+
+
+def _use_in(content: bytes) -> dict[str, float]:
+    with contextlib.suppress(ValueError, AttributeError, OverflowError, RecursionError):
+        numbers = {key: it for key, it in json.loads(content).items() if isinstance(it, int | float)}
+        return {key[:_NAME_CHARS_MAX]: it for key, it in numbers.items() if math.isfinite(it)}
+    return {}
+
+
 def _local_name(parts: tuple[str, ...]) -> str | None:
     """The path below the run's directory for one below `outputs`. None for our files that no later run needs."""
     top, *rest = parts = tuple(map(for_windows, parts)) if os.name == "nt" else parts
     if parts == (CHANGES,):
         return CHANGES
-    if parts == (UTILIZATION,):
-        return SUMMARY
     if top == TEMPORARY and rest[1:]:
         name = "/".join([TMP, *rest[rest[0] != _VAR_TMP :]])
-    elif rest and top in (PROJECT, HOME) and parts not in ((PROJECT, LOG), (PROJECT, SUMMARY)):
+    elif rest and top in (PROJECT, HOME) and parts not in ((PROJECT, LOG), (PROJECT, RECORD)):
         name = "/".join(rest if top == PROJECT else [_HOME, *rest])
     else:
         name = top if not rest and (top == LOG or top.startswith(".ciro-")) else "/".join([_PARENT, *parts])
@@ -138,7 +207,7 @@ def name_on_worker(parts: tuple[str, ...]) -> str | None:
     top, *rest = parts = tuple(map(from_windows, parts)) if os.name == "nt" else parts
     if parts == (CHANGES,):
         return CHANGES
-    if top in (LOG, SUMMARY) or top.startswith(".ciro-") or any(map(is_private, parts)):
+    if top in (LOG, RECORD) or top.startswith(".ciro-") or any(map(is_private, parts)):
         return None
     temporary = [TEMPORARY, *rest] if rest[:1] == [_VAR_TMP] else [TEMPORARY, "tmp", *rest]
     return "/".join({_HOME: [HOME, *rest], _PARENT: rest, TMP: temporary}.get(top, [PROJECT, *parts]))

@@ -1,15 +1,7 @@
-"""Says what a run uses of its GPUs, CPUs and memory, and what it has used in all.
+"""Says what a run uses of its GPUs, CPUs and memory, and what it has used in all."""
 
-A stranger's worker may have written the summary, so only numbers are taken from it.
-"""
-
-import contextlib
-import json
-import math
 import re
 from collections.abc import Mapping
-from pathlib import Path
-from typing import Any
 
 from .._errors import CiroError
 from .._transport import Transport
@@ -17,10 +9,8 @@ from . import offers
 from .offers import memory_text
 from .run import Run
 from .screen import counted, duration_text
-from .unpacking import SUMMARY
 
 _IDLE_SECS = 600
-_SUMMARY_BYTES_MAX = 16 << 10
 # A shorter run may have used its GPU between two readings.
 _JUDGED_SECS_MIN = 5
 # As PyTorch, JAX, TensorFlow, CuPy and CUDA's own libraries say it.
@@ -30,6 +20,8 @@ _LACKS_GPU_MEMORY = re.compile(
 )
 # GPUs that are sold with the same size differ by less.
 _LARGER = 1.1
+# A run with at most this load can share its GPU, and its memory with a margin.
+_LIGHT_PERCENT, _SHARED_MEMORY, _SHARERS_MAX = 40, 0.8, 4
 
 
 def cells(run: Run) -> list[str]:
@@ -51,9 +43,8 @@ def on_idle_gpus(run: Run) -> str:
     return f"{subject} been idle for {duration_text(seconds)}: `ciro cancel {run.name}` stops it, and keeps its files"
 
 
-def on_whole_run(run: Run, directory: Path) -> list[str]:
+def on_whole_run(run: Run, used: Mapping[str, float]) -> list[str]:
     """The means and the peaks, if the worker has added them to the files of the last attempt."""
-    used = _summary_in(directory)
     if not run.has_ended or used.get("attempt") != run.attempt or not {"mean_cpus", "peak_memory_mb"} <= used.keys():
         return []
     reserved = run.job["resources"]
@@ -74,11 +65,17 @@ def on_whole_run(run: Run, directory: Path) -> list[str]:
     return told
 
 
-def _summary_in(directory: Path) -> dict[str, float]:
-    with contextlib.suppress(OSError, ValueError, AttributeError, RecursionError), (directory / SUMMARY).open() as file:
-        values: Mapping[str, Any] = json.loads(file.read(_SUMMARY_BYTES_MAX), parse_int=float)
-        return {key: it for key, it in values.items() if isinstance(it, float | bool) and math.isfinite(it)}
-    return {}
+async def on_sharing(transport: Transport, run: Run, used: Mapping[str, float]) -> str:
+    """Empty unless the run has completed, and several of its kind would fit on its GPU."""
+    load, memory_mb = used.get("mean_gpu_percent", 100), used.get("peak_gpu_memory_mb", 0)
+    is_judged = (
+        run.state == "completed" and used.get("has_touched_gpu") and used.get("measured_secs", 0) >= _JUDGED_SECS_MIN
+    )
+    if not is_judged or load > _LIGHT_PERCENT or _gpus_of(run) != 1 or len(run.parts()) > 1:
+        return ""
+    offer = await offers.of_worker_of(transport, run.job)
+    count = min(_SHARERS_MAX, int(offer["gpu_memory_mb"] * _SHARED_MEMORY / max(memory_mb, 1))) if offer else 0
+    return f"it has used little of its GPU: in a sweep, --per-gpu {count} lets {count} commands share one" * (count > 1)
 
 
 def _gpus_of(run: Run) -> int:

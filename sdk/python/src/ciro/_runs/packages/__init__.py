@@ -55,6 +55,14 @@ class RunPackages(NamedTuple):
     fetched_bytes: int = 0
     # Whether the command is known to start Python.
     is_for_python: bool = True
+    # Such as `numpy==2.6.0`, for each package that the worker fetches.
+    pins: Sequence[str] = ()
+
+    def for_record(self) -> dict[str, Any]:
+        """Packages that are sent are known by the digests of their archives."""
+        conda = self.recipe["conda"]["file"] if self.recipe and self.recipe["conda"] else None
+        sent = {item["name"]: item["sha256"] for _, item in self.files}
+        return {"origin": self.origin, "lock": list(self.pins), "conda": conda, "sent": sent}
 
 
 def for_run(project: Project, workers: Workers) -> RunPackages:
@@ -196,6 +204,7 @@ def _packages_of(
         recipe if any(recipe.values()) else None,
         len(plan.fetched),
         locks.download_bytes(plan.fetched),
+        pins=[f"{name}=={entry['version']}" if "version" in entry else name for name, entry in plan.fetched.items()],
     )
 
 
