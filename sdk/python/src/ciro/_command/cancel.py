@@ -2,15 +2,19 @@
 
 import argparse
 import sys
+from collections.abc import Sequence
 
 from .._amounts import currency_of
 from .._errors import ApiError, CiroError
 from .._runs import ending
 from .._runs.follow import has_command_ended
 from .._runs.run import Run, read
-from .._runs.screen import plain, say
+from .._runs.screen import counted, plain, say
+from .._runs.sweep_submission import cancel_at_once
+from .._runs.sweeps import Chosen
+from .._tasks import in_order
 from .._transport import Transport
-from .common import add_names, chosen_runs, connected
+from .common import add_names, all_chosen, connected
 
 # A result is small, so one that the cluster has not taken in this time is not on its way.
 _RESULT_SECS = 30
@@ -22,28 +26,41 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 async def main(arguments: argparse.Namespace) -> int:
     async with connected() as transport:
-        runs = await chosen_runs(transport, arguments.names)
-        if not runs[0].has_ended and not arguments.names and not _is_confirmed(runs[0]):
-            say(f"{runs[0].name} continues")
+        chosen = await all_chosen(transport, arguments.names)
+        runs = [run for it in chosen for run in it.runs]
+        if not all(run.has_ended for run in runs) and not arguments.names and not _is_confirmed(chosen[0]):
+            say(f"{chosen[0].name} continues")
             return 0
-        # Otherwise a waiting run would start in place of a cancelled one.
-        for run in sorted(runs, key=lambda run: run.state != "pending"):
-            await _cancel_and_tell(transport, run.id)
+        await cancel_all(transport, runs)
+        for it in chosen:
+            if it.is_sweep:
+                count = sum(not run.has_ended for run in it.runs)
+                say(f"{counted(count, 'run')} of {it.name} had not ended. `ciro fetch {it.name}` gets the files.")
+            else:
+                await _tell_end(transport, it.runs[0].id)
     return 0
 
 
-async def _cancel_and_tell(transport: Transport, job_id: str) -> None:
-    await cancel(transport, job_id)
+async def cancel_all(transport: Transport, runs: Sequence[Run]) -> None:
+    """The waiting ones come first. Otherwise they would start in place of the others."""
+    await cancel_at_once(transport, [run for run in runs if run.state == "pending"])
+    others = [run for run in runs if not run.has_ended and run.state != "pending"]
+    async for _ in in_order(cancel(transport, run.id) for run in others):
+        pass
+
+
+async def _tell_end(transport: Transport, job_id: str) -> None:
     run = await read(transport, job_id)
     ending.tell_end(run, await currency_of(transport))
     if run.attempt:
         say(f"`ciro fetch {run.name}` gets its files.")
 
 
-def _is_confirmed(run: Run) -> bool:
+def _is_confirmed(chosen: Chosen) -> bool:
     if not sys.stdin.isatty():
-        raise CiroError("usage", "without a terminal, cancel needs a name", f"Your newest run here is {run.name}.")
-    print(plain(f"Cancel {run.name} ({run.job['run']['command']})? [y/N] "), end="", file=sys.stderr, flush=True)
+        raise CiroError("usage", "without a terminal, cancel needs a name", f"Your newest run here is {chosen.name}.")
+    what = counted(len(chosen.runs), "run") if chosen.is_sweep else chosen.runs[0].job["run"]["command"]
+    print(plain(f"Cancel {chosen.name} ({what})? [y/N] "), end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 

@@ -24,6 +24,7 @@ _REASONS = {
     "into": "writes outside the project",
     "max-price": "sets your limit of money",
     "needs": "reads a path outside the project",
+    "notify": "tells that address of the run's end",
     "port": "opens an address on this machine",
     "requirements": "reads a file that git ignores, or one outside the project",
     "secret": "passes on your secret",

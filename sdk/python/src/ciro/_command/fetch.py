@@ -5,13 +5,16 @@ from pathlib import Path
 
 from .._amounts import currency_of
 from .._errors import CiroError
-from .._runs import ending
-from .._runs.directory import check_directory, usual_directory
+from .._runs import code, ending
+from .._runs.directory import check_directory, check_sweep_directory, directory_for, sweep_directory
 from .._runs.follow import with_last_save
+from .._runs.on_worker._ciro_run.names import some
 from .._runs.on_worker._ciro_run.plan import FAILED
-from .._runs.run import Run
+from .._runs.screen import say
+from .._runs.sweep_progress import Collector
+from .._runs.sweeps import Chosen
 from .._transport import Transport
-from .common import add_names, chosen_runs, connected, directory_of
+from .common import add_names, all_chosen, connected, directory_of
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -20,21 +23,51 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     add_names(parser)
     about = "a new or empty one; by default ~/ciro-runs/PROJECT/NAME"
+    parser.add_argument("--code", action="store_true", help="get only the code that ran, by default into NAME-code")
     parser.add_argument("--into", type=directory_of, metavar="DIRECTORY", help=about)
 
 
 async def main(arguments: argparse.Namespace) -> int:
     if arguments.into and len(arguments.names) > 1:
         raise CiroError("usage", "--into takes the files of one run", "Leave it out, or name one run.")
+    fetch = _fetch_code if arguments.code else _fetch
     async with connected() as transport:
-        runs = await chosen_runs(transport, arguments.names)
-        are_whole = [await _fetch(transport, run, arguments.into) for run in runs]
+        are_whole = [await fetch(transport, it, arguments.into) for it in await all_chosen(transport, arguments.names)]
     return 0 if all(are_whole) else FAILED
 
 
-async def _fetch(transport: Transport, run: Run, into: Path | None) -> bool:
-    check_directory(into or usual_directory(run), run.id)
+async def _fetch(transport: Transport, chosen: Chosen, into: Path | None) -> bool:
+    run, currency = chosen.runs[0], await currency_of(transport)
+    if run.sweep:
+        check_sweep_directory(into or sweep_directory(run.project, run.sweep))
+    else:
+        check_directory(directory_for(run.parts()[0], into), run.id)
+    if chosen.is_sweep:
+        return await _fetch_sweep(chosen, Collector(transport, currency, into), into)
     run = await with_last_save(transport, run)
     if run.has_ended:
-        ending.tell_end(run, await currency_of(transport))
-    return await ending.bring_files(transport, run, into)
+        ending.tell_end(run, currency)
+    return await ending.bring_files(transport, run, into, currency)
+
+
+async def _fetch_sweep(sweep: Chosen, collector: Collector, into: Path | None) -> bool:
+    started = [run for run in sweep.runs if run.attempt]
+    for number, run in enumerate(started, 1):
+        await collector.fetch(run, f"[{number}/{len(started)}] ")
+    say(f"the files of {sweep.name} are in {into or sweep_directory(sweep.runs[0].project, sweep.name)}")
+    if count := sum(not run.has_ended for run in sweep.runs):
+        say(
+            f"warning: {count} of its runs have not ended; `ciro logs -f {sweep.name}` waits for them, and fetches them"
+        )
+    return collector.is_whole
+
+
+async def _fetch_code(transport: Transport, chosen: Chosen, into: Path | None) -> bool:
+    run = chosen.runs[0]
+    directory = into or sweep_directory(run.project, f"{chosen.name}-code")
+    check_directory(directory)
+    await code.fetch(transport, run, directory)
+    say(f"the code of {chosen.name} is in {directory}")
+    if others := [it.name for it in chosen.runs if code.items_of(it) != code.items_of(run)]:
+        say(f"warning: these runs have had other code, which their own names fetch: {some(others)}")
+    return True

@@ -24,6 +24,7 @@ _COMMANDS = {
     "ps": "list your runs",
     "logs": "show the output of a run",
     "fetch": "fetch the files of runs",
+    "results": "print the table of a sweep",
     "cancel": "stop runs, which save their files",
     "rm": "give up the files of runs that you will not fetch",
     "ui": "open the web UI, logged in",
@@ -33,6 +34,7 @@ _COMMANDS = {
 _EXAMPLES = """examples:
   ciro login LINE
   ciro run --gpus 1 python train.py --lr 0.1
+  ciro run --gpus 1 --each seed=1..5 python train.py --seed {seed}
 
 `ciro COMMAND --help` has the options. `ciro-coordinator` has all other commands, and shares the login."""
 

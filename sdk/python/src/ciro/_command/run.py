@@ -7,14 +7,12 @@ or if it is killed. A run continues then.
 import argparse
 import asyncio
 import json
-import signal
 import uuid
-from collections.abc import Coroutine, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, TypeVar
 
 from .._errors import ApiError, CiroError, Unreachable
-from .._runs import ending, launch
+from .._runs import ending, launch, names
 from .._runs.directory import check_directory
 from .._runs.follow import Follower
 from .._runs.on_worker._ciro_run.plan import FAILED
@@ -22,15 +20,16 @@ from .._runs.run import Run
 from .._runs.screen import say
 from .._ssh import openssh, sessions
 from .._transport import Transport
-from . import run_options
+from . import intent, run_options, sweep
 from .cancel import cancel
 from .common import connected
-from .main import interrupt
+from .intent import Intent
+from .interrupts import Interrupts
 
 _EPILOG = """Options end at the command's first word. The exit code is the command's, 124 after a timeout, 130 after a
 cancel, and 125 if ciro itself fails. Ctrl-C cancels the run and fetches its files. A closed terminal leaves it
-running. ciro.toml in the project has defaults for the options, and --no-trusted and the like overrule its switches."""
-T = TypeVar("T")
+running. ciro.toml in the project has defaults for the options, and --no-trusted and the like overrule its switches.
+A sweep exits with 1 unless all its commands have completed."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -40,9 +39,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 async def main(arguments: argparse.Namespace) -> int:
-    options = run_options.options_of(arguments)
     async with connected() as transport:
-        submission, funds, awaits_fetch = await prepare(transport, options, arguments)
+        wanted = await intent.of(transport, arguments)
+        options = wanted.options
+        if options.is_sweep:
+            return await sweep.start(transport, wanted, arguments)
+        (submission,), funds, awaits_fetch = await prepare(transport, wanted, arguments)
         interrupts = Interrupts(submission["name"])
         run = await submit(transport, submission)
         if options.is_detached and not interrupts.first.is_set():
@@ -53,52 +55,26 @@ async def main(arguments: argparse.Namespace) -> int:
             return tell_detached(run, advice + forwards)
         run = await _until_end(transport, run, interrupts, arguments.port)
         outcome = ending.tell_end(run, funds.currency)
-        is_whole = await ending.bring_files(transport, run, arguments.into)
+        is_whole = await ending.bring_files(transport, run, arguments.into, funds.currency)
     return outcome.exit_code or (0 if is_whole else FAILED)
 
 
-async def prepare(transport: Transport, options: launch.Options, arguments: argparse.Namespace) -> launch.Prepared:
-    """Checks what this machine must do later, and then uploads."""
+async def prepare(transport: Transport, wanted: Intent, arguments: argparse.Namespace) -> launch.Prepared:
+    """For a single run. It checks what this machine must do later, and then uploads."""
+    options = wanted.options
     check_directory(arguments.into or Path.home() / "ciro-runs" / uuid.uuid4().hex)
     if not options.is_detached and (arguments.port or options.command is None):
         openssh.check(arguments.port)
-    return await launch.prepare(transport, options)
+    name = await names.free_name(transport, arguments.name, options.command, is_sweep=False)
+    prepared = await launch.prepare(transport, options, wanted.groups)
+    prepared.submissions[0]["name"] = name
+    return prepared
 
 
 def tell_detached(run: Run, advice: str) -> int:
     say(f"{run.name} is submitted. {advice}")
     print(run.name)
     return 0
-
-
-class Interrupts:
-    """The first Ctrl-C asks for a cancel. The second one ends this process, and so does any after the run's end."""
-
-    def __init__(self, name: str) -> None:
-        self._name, self._loop = name, asyncio.get_running_loop()
-        self.first = asyncio.Event()
-        self.may_be_running = True
-        signal.signal(signal.SIGINT, self._note)
-
-    def _note(self, *_: object) -> None:
-        self.end_at_next()
-        self._loop.call_soon_threadsafe(self.first.set)
-
-    async def unless_first(self, step: Coroutine[Any, Any, T]) -> T | None:
-        """None if Ctrl-C comes before the step's end."""
-        task, interrupted = asyncio.ensure_future(step), asyncio.ensure_future(self.first.wait())
-        await asyncio.wait([task, interrupted], return_when=asyncio.FIRST_COMPLETED)
-        interrupted.cancel()
-        return None if task.cancel() else task.result()
-
-    def end_at_next(self) -> None:
-        signal.signal(signal.SIGINT, self._leave)
-
-    def _leave(self, *_: object) -> None:
-        signal.signal(signal.SIGINT, interrupt)
-        running = f"{self._name} may still be running: `ciro cancel {self._name}` stops it. " * self.may_be_running
-        say(f"{running}`ciro fetch {self._name}` gets its files.")
-        interrupt()
 
 
 async def submit(transport: Transport, submission: dict[str, object]) -> Run:

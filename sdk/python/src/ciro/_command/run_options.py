@@ -7,18 +7,22 @@ import re
 from pathlib import Path
 
 from .._errors import CiroError
-from .._runs import command_line, launch, selection
+from .._runs import combinations, command_line, selection
 from .._runs.contents import Wanted
+from .._runs.options import Options
+from .._runs.origin import Invocation
 from .._runs.placement import Wishes
 from .._runs.run import NAME
 from .._ssh import openssh
 from .._submission import seconds_of
-from . import settings
+from . import settings, takeover
 from .common import directory_of
+from .takeover import Taken
 
 _MEBIBYTES = {"m": 1, "g": 1 << 10, "t": 1 << 20}
 _SAVE_EVERY_SECS = 600
 _NAME_MAX = 64
+_SHARERS_MAX = 64
 
 
 def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
@@ -47,7 +51,7 @@ def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
     add("--env", action="append", default=[], type=_variable, metavar="NAME[=VALUE]", help="set or pass it on")
     add("--secret", action="append", default=[], type=_secret, metavar="NAME", help="pass on your variable NAME")
     add("--without", action="append", default=[], metavar="NAME|PATH", help="run without this variable or path")
-    add("--from", dest="earlier", metavar="NAME", help="start with the files of that run, and today's code")
+    add("--from", dest="earlier", metavar="NAME", help="start with the files of that run or sweep, once it has ended")
     add("--less-data", action=_Switch, help="let it have less data than the run of --from")
     add = parser.add_argument_group("the run").add_argument
     add("--name", type=_name, help="by default the script's name and five letters")
@@ -62,8 +66,20 @@ def add_to(parser: argparse.ArgumentParser, is_shell: bool) -> None:
         add("--preemptible", action=_Switch, help="it may pass your limit, and gives way; implies --resumable")
     add("--priority", type=int, choices=range(1, 11), metavar="1-10", help="among your own runs; 10 is first, 5 usual")
     add("--save-every", type=_seconds, metavar="DURATION", help="by default 10m")
+    add("--notify", metavar="URL", help="post its end there, such as to a webhook of Slack or Mattermost")
     _add_ssh(parser.add_argument_group("entering it"), is_shell)
-    parser.set_defaults(options=_options_by_key(parser))
+    # A file of settings cannot have the options that follow.
+    parser.set_defaults(options=_options_by_key(parser), each=[], per_gpu=None, retry=None, yes=False)
+    if not is_shell:
+        _add_sweeps(parser.add_argument_group("a sweep"))
+
+
+def _add_sweeps(group: "argparse._ArgumentGroup") -> None:
+    add, about = group.add_argument, "a run for each value, in place of {NAME}; such as seed=1..5 or lr=0.1,0.01"
+    add("--each", action="append", type=combinations.parse, metavar="NAME=VALUES", help=about)
+    add("--per-gpu", type=_sharers, metavar="COUNT", help="so many commands share a run and its GPU; implies --gpus 1")
+    add("--retry", metavar="SWEEP", help="repeat what has not completed, with today's code")
+    add("--yes", action="store_true", help="start more than 100 runs without a question")
 
 
 class _Switch(argparse.Action):
@@ -99,6 +115,12 @@ def _add_ssh(group: "argparse._ArgumentGroup", is_shell: bool) -> None:
 def _count(text: str) -> int:
     if not re.fullmatch("[0-9]{1,6}", text):
         raise argparse.ArgumentTypeError("expected a whole number")
+    return int(text)
+
+
+def _sharers(text: str) -> int:
+    if not 1 <= _count(text) <= _SHARERS_MAX:
+        raise argparse.ArgumentTypeError(f"expected a number from 1 to {_SHARERS_MAX}")
     return int(text)
 
 
@@ -167,7 +189,9 @@ def _check_variables(variables: list[tuple[str, str]]) -> None:
 
 def _gpus_of(typed: argparse.Namespace, given: argparse.Namespace) -> int | None:
     """`typed` lacks the settings of the files. With `--gpus 0`, their settings about GPUs do not count."""
-    chooses_gpu = typed.gpu_memory or typed.gpu_model
+    if typed.per_gpu and typed.gpus == 0:
+        raise CiroError("usage", "--per-gpu needs a GPU, which --gpus 0 forbids")
+    chooses_gpu = typed.gpu_memory or typed.gpu_model or typed.per_gpu
     if chooses_gpu and typed.gpus == 0:
         raise CiroError("usage", "--gpu-memory and --gpu-model need a GPU, which --gpus 0 forbids")
     gpus: int | None = given.gpus
@@ -178,11 +202,20 @@ def _gpus_of(typed: argparse.Namespace, given: argparse.Namespace) -> int | None
     return gpus
 
 
-def options_of(given: argparse.Namespace) -> launch.Options:
-    """It also adds the settings of the files to `given`."""
-    command = given.command[1:] if given.command and given.command[0] == "--" else given.command
+def command_of(given: argparse.Namespace) -> list[str] | None:
+    """None for a shell."""
+    command: list[str] | None = given.command
+    return command[1:] if command and command[0] == "--" else command
+
+
+def options_of(given: argparse.Namespace, taken: Taken | None = None, is_sweep: bool = False) -> Options:
+    """It also adds the `taken` options of an earlier run, and the settings of the files, to `given`."""
+    command = command_of(given)
     _check_variables([*given.env, *given.secret, *(command_line.parse(command).env.items() if command else ())])
     typed = argparse.Namespace(**vars(given))
+    if taken:
+        takeover.apply(given, taken)
+    not_of_files = takeover.table_of(given)
     settings.apply(given, given.options, selection.find_root())
     _check_variables([*given.env, *given.secret])
     if given.into and given.detach:
@@ -193,7 +226,16 @@ def options_of(given: argparse.Namespace) -> launch.Options:
     if needs_ssh and given.no_ssh:
         raise CiroError("usage", "--ssh and --port need SSH, which --no-ssh forbids")
     gpus = _gpus_of(typed, given)
-    return launch.Options(
+    if typed.per_gpu:
+        given.gpus = not_of_files["gpus"] = gpus
+    invocation = Invocation(
+        command=command or [],
+        options=takeover.table_of(given),
+        typed=not_of_files,
+        per_gpu=given.per_gpu or (taken.per_gpu if taken and gpus else 1),
+        earlier=given.earlier,
+    )
+    return Options(
         command=command,
         wishes=Wishes(
             gpus or 0,
@@ -209,7 +251,6 @@ def options_of(given: argparse.Namespace) -> launch.Options:
             worker=given.worker,
             idle_timeout_secs=given.idle_timeout if gpus else None,
         ),
-        name=given.name,
         timeout_secs=given.timeout,
         max_price=given.max_price,
         names_gpus=gpus is not None,
@@ -218,7 +259,6 @@ def options_of(given: argparse.Namespace) -> launch.Options:
         has_packages=not given.no_packages,
         needs=given.needs,
         has_fresh_cache=bool(given.fresh_cache),
-        earlier=given.earlier,
         allows_less_data=bool(given.less_data),
         is_resumable=bool(given.resumable or given.preemptible),
         is_preemptible=bool(given.preemptible),
@@ -226,4 +266,8 @@ def options_of(given: argparse.Namespace) -> launch.Options:
         save_every_secs=given.save_every or _SAVE_EVERY_SECS,
         is_detached=bool(given.detach),
         permits_ssh=not given.no_ssh,
+        notify=given.notify,
+        is_sweep=is_sweep,
+        is_confirmed=given.yes,
+        invocation=invocation,
     )

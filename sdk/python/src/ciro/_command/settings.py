@@ -53,6 +53,14 @@ def apply(given: argparse.Namespace, options: Options, root: Path) -> None:
     _add(given, options, wanted)
 
 
+def take_over(given: argparse.Namespace, table: Mapping[str, Any], name: str) -> list[Line]:
+    """Fills in the options of an earlier run with that name, and returns those that the command line has left."""
+    lines = _lines(table, given.options, Path(name), Path.cwd())
+    taken = [line for line in lines if not _is_overruled(line, given, given.options)]
+    _add(given, given.options, taken)
+    return taken
+
+
 def _of_project(root: Path) -> tuple[Path, dict[str, Any]]:
     """The nearest file with settings, from the current directory up to the root."""
     here = Path.cwd()

@@ -13,10 +13,11 @@ from .._runs.screen import say
 from .._ssh import openssh, sessions, target
 from .._ssh.sessions import ShellEnd
 from .._transport import Transport
-from . import run_options
+from . import intent, run_options
 from .cancel import cancel
 from .common import connected
-from .run import Interrupts, prepare, submit, tell_detached
+from .interrupts import Interrupts
+from .run import prepare, submit, tell_detached
 
 _EPILOG = f"""The run ends when you log out, and its files come back. After a broken connection it waits
 {RECONNECT_SECS // 60} minutes for `ciro ssh NAME`. With --detach it lasts until its timeout or `ciro cancel`."""
@@ -28,9 +29,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 async def main(arguments: argparse.Namespace) -> int:
-    options = run_options.options_of(arguments)
     async with connected() as transport:
-        submission, funds, *_ = await prepare(transport, options, arguments)
+        wanted = await intent.of(transport, arguments)
+        options = wanted.options
+        (submission,), funds, _ = await prepare(transport, wanted, arguments)
         interrupts = Interrupts(submission["name"])
         run = await submit(transport, submission)
         if options.is_detached and not interrupts.first.is_set():
@@ -47,7 +49,7 @@ async def main(arguments: argparse.Namespace) -> int:
         run = await Follower(transport, run).until_end()
         interrupts.may_be_running = False
         outcome = ending.tell_end(run, funds.currency)
-        is_whole = await ending.bring_files(transport, run, arguments.into)
+        is_whole = await ending.bring_files(transport, run, arguments.into, funds.currency)
     return outcome.exit_code or (code if is_whole else FAILED)
 
 

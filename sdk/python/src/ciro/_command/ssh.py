@@ -14,7 +14,7 @@ from .._errors import CiroError
 from .._runs.screen import say
 from .._ssh import openssh, sessions, target
 from .._transport import Transport
-from .common import chosen_run, connected
+from .common import chosen, connected
 
 # The words after `--` become `arguments.rest`.
 TAKES_REST = True
@@ -36,9 +36,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     openssh.check(arguments.port)
     async with connected() as transport:
-        job = (
-            await target.find(transport, arguments.name) if arguments.name else (await chosen_run(transport, None)).job
-        )
+        job = await target.find(transport, arguments.name) if arguments.name else await _newest(transport)
         job = await target.until_running(transport, job)
         words = arguments.rest
         line = None if not words else words[0] if len(words) == 1 else shlex.join(words)
@@ -49,6 +47,15 @@ async def main(arguments: argparse.Namespace) -> int:
         if line is None or code == openssh.BROKEN:
             await _tell_state(transport, job)
     return code
+
+
+async def _newest(transport: Transport) -> dict[str, Any]:
+    found = await chosen(transport, None)
+    if found.is_sweep:
+        raise CiroError(
+            "usage", f"{found.name} is a sweep", f"Name one of its runs: `ciro ps {found.name}` lists them."
+        )
+    return found.runs[0].job
 
 
 async def _keep_ports(transport: Transport, job: dict[str, Any], ports: Sequence[openssh.Port]) -> int:

@@ -1,9 +1,11 @@
 """Prints tables, and among them that of the workers."""
 
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, TextIO
 
 from .._amounts import Currency
+from .._runs import results
 from .._runs.offers import memory_text
 from .._runs.run import time_of
 from .._runs.screen import clock_text, counted, plain
@@ -18,6 +20,10 @@ def print_table(rows: list[list[str]], stream: TextIO) -> None:
     for row in rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip(), file=stream)
     stream.flush()
+
+
+def print_results(rows: Sequence[results.Row], currency: Currency) -> None:
+    print_table(results.as_text(rows, currency), sys.stdout)
 
 
 def print_workers(workers: Sequence[Mapping[str, Any]], currency: Currency, stream: TextIO) -> None:

@@ -8,13 +8,14 @@ import re
 import signal
 import sys
 import threading
+import urllib.parse
 import webbrowser
 
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
 from .._errors import CiroError
-from .._runs.run import named
+from .._runs.sweeps import choose
 from .._settings import find_nodes
 from .._transport import Transport
 from .ui_entry import Entry
@@ -27,7 +28,7 @@ _JOB_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("name", nargs="?", metavar="NAME|JOB_ID", help="the run or job whose page opens")
+    parser.add_argument("name", nargs="?", metavar="NAME|JOB_ID", help="the run, sweep or job whose page opens")
     parser.add_argument("--port", type=_port, default=0, help="the port on 127.0.0.1; by default a free one")
 
 
@@ -36,7 +37,7 @@ async def main(arguments: argparse.Namespace) -> int:
     try:
         # A missing or revoked login is reported here, and not by a page.
         await transport.call("GET", "/access/me")
-        page = f"#/jobs/{await _job_id(transport, arguments.name)}" if arguments.name else "#/"
+        page = await _page_of(transport, arguments.name) if arguments.name else "#/"
         await _serve(transport, Entry(page), arguments.port)
     finally:
         await transport.close()
@@ -49,10 +50,11 @@ def _port(text: str) -> int:
     return int(text)
 
 
-async def _job_id(transport: Transport, name: str) -> str:
+async def _page_of(transport: Transport, name: str) -> str:
     if _JOB_ID.fullmatch(name):
-        return str((await transport.call("GET", f"/jobs/{name}"))["id"])
-    return (await named(transport, name)).id
+        return f"#/jobs/{(await transport.call('GET', f'/jobs/{name}'))['id']}"
+    found = await choose(transport, name)
+    return f"#/batches?tag={urllib.parse.quote(found.name, '')}" if found.is_sweep else f"#/jobs/{found.runs[0].id}"
 
 
 async def _serve(transport: Transport, entry: Entry, port: int) -> None:
