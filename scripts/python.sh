@@ -32,7 +32,7 @@ use_programs() {
 check() {
   local example
   local -a examples=("$ROOT"/examples/*/{client,submit,sweep}.py) mypy=(mypy --cache-dir "$(cache_dir)/mypy")
-  local -a benchmarks=({calls,calls_client,distance,first_run,gpus,links,machines,sandbox,second_run,shell_in_job,turns}.py)
+  local -a benchmarks=({calls,calls_client,distance,first_run,gpus,links,machines,sandbox,second_run,shell_in_job,sweeps,turns}.py)
   cd "$SDK"
   ruff check --no-cache . "${examples[@]}"
   ruff format --no-cache --check --config pyproject.toml . "${examples[@]}"

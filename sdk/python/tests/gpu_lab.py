@@ -116,7 +116,7 @@ class Lab:
 
 
 @contextlib.contextmanager
-def gpu_lab(directory, **node_env):
+def gpu_lab(directory, nodes=1, **node_env):
     with contextlib.ExitStack() as stack:
-        devnet = stack.enter_context(running(directory / "network", 1, "--workers", 0, "--secure", **node_env))
+        devnet = stack.enter_context(running(directory / "network", nodes, "--workers", 0, "--secure", **node_env))
         yield Lab(devnet, directory, stack)

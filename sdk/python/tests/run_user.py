@@ -194,7 +194,7 @@ class Terminal:
         return code
 
 
-OURS = (".ciro-changes", "ciro-output.log", "ciro-utilization.json", ".ciro-fetched")
+OURS = (".ciro-changes", "ciro-output.log", "ciro-run.json", ".ciro-fetched")
 
 
 def write(directory, files):

@@ -6,6 +6,7 @@ import os
 import statistics
 import subprocess
 import sys
+import time
 
 import pytest
 from conftest import until
@@ -88,7 +89,7 @@ def loads_by_nvidia_smi():
 @pytest.mark.skipif(not PACKAGES, reason="scripts/test.sh --all real_gpu runs it")
 def test_real_gpu_shows_its_load_and_goes_to_its_owner_first(tmp_path):
     def summary():
-        return json.loads((user.directory() / "ciro-utilization.json").read_text())
+        return json.loads((user.directory() / "ciro-run.json").read_text())["use"]
 
     with sandbox_lab(tmp_path) as lab:
         pc, user = lab.pc("pc", [PACKAGES]), lab.user("ann")
@@ -110,3 +111,47 @@ def test_real_gpu_shows_its_load_and_goes_to_its_owner_first(tmp_path):
             assert "whose owner has been using the GPU" in user("ps").stderr
             owner.kill()
         until(lambda: '"completed"' in lab.devnet.administer("--json", "job", "get", user.name))
+
+
+SMALL_TRAINING = """
+import json, sys, torch
+torch.manual_seed(int(sys.argv[1]))
+torch.backends.cudnn.deterministic = True
+layers = [torch.nn.Conv2d(3, 32, 3), torch.nn.ReLU(), torch.nn.Flatten(), torch.nn.Linear(28800, 10)]
+model = torch.nn.Sequential(*layers).cuda()
+optimizer = torch.optim.SGD(model.parameters(), lr=0.001)
+for _ in range(4000):
+    inputs, targets = torch.randn(64, 3, 32, 32).cuda(), torch.randint(10, (64,)).cuda()
+    loss = torch.nn.functional.cross_entropy(model(inputs), targets)
+    optimizer.zero_grad()
+    loss.backward()
+    optimizer.step()
+json.dump({"loss": loss.item()}, open("metrics.json", "w"))
+"""
+
+
+@pytest.mark.skipif(not PACKAGES, reason="scripts/test.sh --all real_gpu runs it")
+def test_real_gpu_is_shared_by_four_trainings_as_well_as_by_hand(tmp_path):
+    def timed(work):
+        began = time.monotonic()
+        return work(), time.monotonic() - began
+
+    def by_hand(at_once):
+        env = os.environ | {"PYTHONPATH": PACKAGES, "OMP_NUM_THREADS": "1"}
+        line = f"seq 8 | xargs -P {at_once} -n 1 {sys.executable} {user.project}/train.py"
+        subprocess.run(line, shell=True, check=True, cwd=tmp_path, env=env)
+
+    def in_sweep(at_once):
+        options = ["--no-packages", "--cpus", "1", "--memory", "4g", "--env", f"PYTHONPATH={PACKAGES}"]
+        user.run(*options, "--each", "seed=1..8", "--per-gpu", str(at_once), "python", "train.py", "{seed}")
+        return [row["loss"] for row in json.loads(user("results", "--json").stdout)]
+
+    with sandbox_lab(tmp_path) as lab:
+        lab.pc("pc", [PACKAGES])
+        user = lab.user("ann")
+        user.write({"train.py": SMALL_TRAINING})
+        until(lambda: any(it["directories"] for kind in user.get("/job-types")["job_types"] for it in kind["offers"]))
+        gain_by_hand = timed(lambda: by_hand(1))[1] / timed(lambda: by_hand(4))[1]
+        (single, slow), (shared, fast) = timed(lambda: in_sweep(1)), timed(lambda: in_sweep(4))
+        print(f"the gain is {slow / fast:.2f}, and by hand {gain_by_hand:.2f}")
+        assert shared == single

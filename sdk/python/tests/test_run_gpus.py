@@ -115,7 +115,7 @@ def test_the_last_lines_tell_the_use_and_an_idle_run_ends(lab):
     used = ann.run(*options, "python", "use.py", pc.name, "60, 3072", "8").stderr
     assert re.search(r"mean use: GPU [456]\d% busy \(peak 60%\), GPU memory up to 3 GiB, 0.\d of 0.2 CPUs", used)
     assert "never used" not in used and "it has written no file" in used
-    assert json.loads((ann.directory() / "ciro-utilization.json").read_text())["peak_gpu_memory_mb"] == 3072
+    assert json.loads((ann.directory() / "ciro-run.json").read_text())["use"]["peak_gpu_memory_mb"] == 3072
 
 
 def test_runs_on_cpus_leave_room_for_a_run_with_a_gpu(lab):
@@ -157,6 +157,6 @@ def test_the_cpus_and_the_shared_memory_of_forked_processes_are_measured(lab):
     used = []
     for program in (forks, spins):
         ann.run("--no-packages", "python", "-c", program)
-        used.append(json.loads((ann.directory() / "ciro-utilization.json").read_text()))
+        used.append(json.loads((ann.directory() / "ciro-run.json").read_text())["use"])
     assert 200 <= used[0]["peak_memory_mb"] < 300 and used[0]["mean_gpu_percent"] is None
     assert used[0]["mean_cpus"] < used[1]["mean_cpus"] <= 1.1
