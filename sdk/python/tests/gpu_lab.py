@@ -27,6 +27,7 @@ command = ["sh"]
 [jobs.python3_{minor}]
 command = ["{python}", "-S", "{{files}}/.ciro-packages/ciro_runner.py", "{{files}}", "{{outputs}}"]
 checkpoints = true
+client_secrets = ["FUNCTION_SECRETS"]
 """
 # A program with three arguments: a PC, the load that it sets on the GPU there, and for how many seconds.
 USES_GPU = """

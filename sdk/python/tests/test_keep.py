@@ -341,7 +341,7 @@ def test_processes_that_work_for_too_long_are_stopped_as_at_a_cancel(tmp_path):
         from _ciro_run import process
         process._WORK_SECS = 1
         variables = {{**os.environ, "CIRO_RUNNER_PID": str(os.getpid())}}
-        print(process.run({plan!r}, "outputs", variables, os.path.abspath("outputs"), 0, "mark"))
+        print(process.run({plan!r}, "outputs", variables, os.path.abspath("outputs"), 0, ".ciro-command"))
     """
     said = subprocess.check_output([sys.executable, "-B", "-c", program], env={"PYTHONPATH": RUNNER}, text=True)
     assert "exit_code=125" in said and "`wait`" in said

@@ -64,13 +64,15 @@ def test_real_gpu_gives_the_results_of_a_run_outside_and_only_to_a_run_that_has_
 LOADED = """
 import sys, time, torch
 share, matrix = float(sys.argv[1]), torch.randn(4096, 4096, device="cuda")
-end = time.time() + 30
+print("computing", flush=True)
+end = time.time() + 60
 while time.time() < end:
     begun = time.time()
     while time.time() - begun < 0.2 * share:
         matrix @ matrix
         torch.cuda.synchronize()
     time.sleep(0.2 * (1 - share))
+print("done", flush=True)
 """
 
 
@@ -97,8 +99,11 @@ def test_real_gpu_shows_its_load_and_goes_to_its_owner_first(tmp_path):
         until(lambda: any(it["directories"] for kind in user.get("/job-types")["job_types"] for it in kind["offers"]))
         options = ["--no-packages", "--gpus", "1", "--memory", "4g", "--env", f"PYTHONPATH={PACKAGES}"]
         for share in ("1", "0.5", "0"):
-            with loads_by_nvidia_smi() as loads:
-                user.run(*options, "python", "load.py", share)
+            with user.running(*options, "python", "load.py", share) as client:
+                until(lambda: "computing" in client.shown())
+                with loads_by_nvidia_smi() as loads:
+                    until(lambda: "done" in client.shown())
+                assert client.wait() == 0
             print(summary(), statistics.mean(loads))
             assert abs(summary()["mean_gpu_percent"] - statistics.mean(loads)) <= 10
             assert summary()["has_touched_gpu"]

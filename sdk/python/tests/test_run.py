@@ -61,7 +61,7 @@ def test_what_the_command_has_written_comes_back_and_nothing_else(user):
         assert text in done.stderr
     job = user.job()
     assert f"and cost {job['owed']}\n" in done.stderr and 0 < int(job["owed"]) < int(job["price"])
-    assert job["run"] == {"project": "nets", "command": "python train.py"}
+    assert job["run"] == {"project": "nets", "command": "RATE=0.1 MODE=fast python train.py"}
 
 
 def test_an_error_gives_its_exit_code_and_its_files_and_the_next_run_continues_with_new_code(user):

@@ -126,7 +126,8 @@ def test_a_line_that_sends_or_spends_more_needs_consent_and_its_hint_gives_that(
     assert error.code == "no_consent"
     given = options(fixes(error)[0])
     write(root, {own_settings.path_of(root): line})
-    assert options() == given
+    # Only what was typed is taken over by --from.
+    assert options()._replace(invocation=None) == given._replace(invocation=None)
 
 
 def test_other_lines_need_no_consent_and_one_is_given_once_for_each_value(root, monkeypatch):

@@ -34,7 +34,21 @@ def test_values_are_kept_as_they_are_written(text, values):
 
 @pytest.mark.parametrize(
     "text",
-    ["seed", "=1", "a=", "a=1,,2", "a=1,1", "a=5..1", "a=0.1..0.5", "a=1..9..2", "a=1..1001", "a=[1,2]", "a=\n1\t2"],
+    [
+        "seed",
+        "=1",
+        "a=",
+        "a=1,,2",
+        "a=1,1",
+        "a=5..1",
+        "a=0-3",
+        "a=c/*.json",
+        "a=0.1..0.5",
+        "a=1..9..2",
+        "a=1..1001",
+        "a=[1,2]",
+        "a=\n1\t2",
+    ],
 )
 def test_values_that_are_probably_meant_otherwise_are_refused(text):
     with pytest.raises(argparse.ArgumentTypeError):
@@ -45,7 +59,7 @@ def test_only_the_named_placeholders_are_replaced_and_only_once():
     values = {"a": "{b}", "b": r"\1"}
     assert combinations.fill("{a} {b} {c} ${a} {'a': 1}", values) == r"{b} \1 {c} ${a} {'a': 1}"
     with pytest.raises(CiroError, match="neither the command nor --env has"):
-        combinations.check_used([combinations.parse("a=1")], ["${a}"])
+        combinations.check_used(["a"], ["${a}"])
     with pytest.raises(CiroError, match="1024 combinations"):
         combinations.product([combinations.parse(f"{name}=1..32") for name in "ab"])
 

@@ -15,6 +15,7 @@ import pytest
 from conftest import PYTHON_IMAGE, running, until
 from gpu_lab import gpu_lab
 from run_user import User, read
+from sandbox_lab import sandbox_lab
 
 pytestmark = pytest.mark.skipif(bool(PYTHON_IMAGE), reason="these workers have no containers")
 
@@ -104,7 +105,7 @@ def test_a_sweep_gives_one_table_and_a_retry_repeats_only_its_failures(ann):
 
     ann.write({"train.py": TRAIN + "# fixed"})
     retried = ann("run", "--retry", sweep, "--env", "FAILS=0").stderr
-    assert "sweep: 2 runs" in retried and "--env 'RATE={lr}'" in retried and "the code has changed" in retried
+    assert "sweep: 2 runs" in retried and "--env 'RATE={lr}'" in retried and "have changed" in retried
     rows = table(ann, sweep, "--sort", "loss", "--reverse")
     assert column(rows, "loss") == [20, 10, 1, 0.5] and column(rows, "run")[0] == f"{sweep}.6"
     assert len(os.listdir(ann.directory())) == 4 and "model.txt" in ann.fetched(f"{sweep}.3/seed=2,lr=0.5")
@@ -122,12 +123,27 @@ def test_a_sweep_gives_one_table_and_a_retry_repeats_only_its_failures(ann):
     assert column(table(ann, sweep), "loss") == [0.5, 10, 1, 20]
 
 
+def test_a_retry_keeps_the_input_the_placeholders_and_the_directory_of_its_sweep(ann):
+    ann.write({"in.txt": "3\n"})
+    line = ["--each", "n=1,2", "--env", "N={n}", "sh", "-c", "echo '{\"n\": '$(cat)'}' >metrics.json; test $N != $BAD"]
+    with (ann.project / "in.txt").open() as file:
+        sweep = ann.run(*OPTIONS, "--detach", "--env", "BAD=2", *line, stdin=file).stdout.strip()
+        until(lambda: "1 completed, 1 failed" in ann("ps").stdout)
+        assert "had a file on its standard input" in ann("run", "--retry", sweep, code=125).stderr
+        assert "has {n}" in ann("run", "--retry", sweep, "--env", "N=7", stdin=file, code=125).stderr
+        done = ann("run", "--retry", sweep, "--env", "BAD=0", "--into", "../out", stdin=file)
+    assert len(re.findall(r"completed .* 3 ", done.stdout)) == 2
+    assert column(table(ann, sweep), "directory") == [str(ann.project / f"../out/n={n}") for n in (1, 2)]
+    assert f"has the files of {sweep}" in ann.run(*OPTIONS, "--into", "../out", *line, code=125).stderr
+
+
 def test_a_sweep_that_cannot_work_is_refused_before_any_upload(ann):
     for options, refusal in [
         (["--each", "seed=1..2", "true", "{sed}"], "neither the command nor --env has {seed}"),
         (["--each", "seed=1..101", "true", "{seed}"], "Add --yes"),
         (["--each", "m=train,trian", "python", "{m}.py"], "there is no file trian.py"),
         (["--each", "p=a,/home", "cat", "{p}"], "/home is outside the project"),
+        (["--each", "a=1,2", "b=3,4", "echo", "{a}", "{b}"], "b has no --each before it"),
         (["--per-gpu", "2", "true"], "--per-gpu is for the commands of a sweep"),
         (["--notify", "ftp://a/b", "true"], "--notify must begin with http"),
     ]:
@@ -161,6 +177,33 @@ def test_commands_that_share_a_gpu_have_their_own_files_and_ends(ann):
     assert column(table(ann, ann.name), "twice") == [6, 6]
 
 
+# The second command waits in its first attempt.
+RESUMES = """
+echo x >>attempts; cat data/set.txt >data/beside.txt; echo cached >~/.cache/{n}
+if [ {n} = 2 ] && [ "$(wc -l <attempts)" = 1 ]; then echo waiting; sleep 100; fi
+"""
+
+
+def test_in_a_sandbox_a_resumed_run_repeats_only_the_interrupted_command_and_a_crash_spoils_no_other(tmp_path):
+    with sandbox_lab(tmp_path) as lab:
+        pc, ann = lab.pc("pc"), lab.user("ann")
+        ann.write({"data/set.txt": "7"})
+        options = [*OPTIONS, "--detach", "--resumable", "--each", "n=1,2", "--per-gpu", "2"]
+        sweep = ann.run(*options, "sh", "-c", RESUMES).stdout.strip()
+        until(lambda: "waiting" in ann("logs", f"{sweep}.1", code=None).stdout)
+        until(lambda: not ann("ssh", f"{sweep}.1", "--", "test -e ../ciro-parts/0/.ciro-end", code=None).returncode)
+        pc.stop()
+        pc.start()
+        assert "warning" not in ann("logs", "-f", sweep).stderr
+        assert ann.fetched(f"{sweep}/n=1") == {"attempts": "x\n", "data/beside.txt": "7"}
+        assert ann.fetched(f"{sweep}/n=2")["attempts"] == "x\nx\n"
+        line = "cat attempts data/*.txt >all; [ {n} = 1 ] || kill -SEGV $$"
+        crashed = ann.run(*OPTIONS, "--per-gpu", "2", "--from", sweep, "sh", "-c", line, code=1).stderr
+        assert "n=2: a file that it was writing" in crashed and "warning: n=1" not in crashed
+        assert column(table(ann, ann.name), "state") == ["completed", "crashed (SIGSEGV)"]
+        assert [ann.fetched(f"{ann.name}/n={n}")["all"] for n in (1, 2)] == ["x\n77", "x\nx\n77"]
+
+
 def test_ctrl_c_cancels_a_sweep_and_its_commands_save(ann):
     line = "trap 'echo {n} >saved; exit 0' INT; echo ready; sleep 600"
     with ann.running(*OPTIONS, "--each", "n=1..4", "--per-gpu", "2", "sh", "-c", line) as process:
@@ -171,7 +214,7 @@ def test_ctrl_c_cancels_a_sweep_and_its_commands_save(ann):
     assert ann.fetched(f"{ann.name}/n=2") == {"saved": "2\n"}
 
 
-@pytest.mark.parametrize("padding", [0, 300 << 10, 33 << 20])
+@pytest.mark.parametrize("padding", [0, pytest.param(300 << 10, marks=pytest.mark.long), 33 << 20])
 def test_an_evaluation_waits_in_the_cluster_for_the_final_model(ann, lab, padding):
     options = [*OPTIONS, "--detach", *ann.waits, "--env", "FAILS=2", "--env", f"PADDING={padding}"]
     training = ann.run(*options, "--each", "seed=1,2", "python", "train.py", "{seed}").stdout.strip()
@@ -182,6 +225,7 @@ def test_an_evaluation_waits_in_the_cluster_for_the_final_model(ann, lab, paddin
     assert f"{training}.2, whose files it needs, has failed" in ann("logs", "-f", f"{ann.name}.2", code=125).stderr
     assert [(row["state"], row["twice"]) for row in table(ann, ann.name)] == [("completed", 2), ("never started", None)]
     if not padding:
+        assert f"First run: ciro run --retry {training}" in ann("run", "--retry", ann.name, code=125).stderr
         ann("run", "--retry", training, "--env", "FAILS=0")
         ann("run", "--retry", ann.name)
         assert column(table(ann, ann.name), "twice") == [2, 4]

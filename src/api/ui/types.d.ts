@@ -17,7 +17,7 @@ declare global {
 
   interface Column<Row> {
     name: string;
-    /** It replaces the name in the head of the table. */
+    /** Replaces the name in the head of the table. */
     heading?: Child;
     cell: (row: Row, all: Row[]) => Child;
     /** A class: `number`, `text` for one that may wrap, or `extra` for one that phones leave out. */

@@ -61,7 +61,7 @@ pub struct PendingCallback {
     pub subject: Option<Subject>,
 }
 
-/// What has ended, with its name.
+/// The job, run or sweep that has ended, with its name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Subject {
     Job(String),

@@ -16,7 +16,7 @@ use crate::{Job, JobId, JobSpec, State};
 /// The code of a run's error if it may not get the files.
 pub const UNTRUSTED_FILES: &str = "untrusted_files";
 
-/// What a run gets of the earlier one, which has completed.
+/// The files that a run gets of the earlier one, which has completed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Start {
     From {

@@ -6,13 +6,13 @@ from pathlib import Path
 from .._amounts import currency_of
 from .._errors import CiroError
 from .._runs import code, ending
-from .._runs.directory import check_directory, check_sweep_directory, directory_for, sweep_directory
+from .._runs.directory import check_directory, check_sweep_directory, directory_for, places_of, usual_directory
 from .._runs.follow import with_last_save
 from .._runs.on_worker._ciro_run.names import some
 from .._runs.on_worker._ciro_run.plan import FAILED
 from .._runs.screen import say
 from .._runs.sweep_progress import Collector
-from .._runs.sweeps import Chosen
+from .._runs.sweeps import Chosen, newest_parts
 from .._transport import Transport
 from .common import add_names, all_chosen, connected, directory_of
 
@@ -38,9 +38,9 @@ async def main(arguments: argparse.Namespace) -> int:
 
 async def _fetch(transport: Transport, chosen: Chosen, into: Path | None) -> bool:
     run, currency = chosen.runs[0], await currency_of(transport)
-    if run.sweep:
-        check_sweep_directory(into or sweep_directory(run.project, run.sweep))
-    else:
+    if run.sweep and into:
+        check_sweep_directory(into, run.sweep)
+    elif not run.sweep:
         check_directory(directory_for(run.parts()[0], into), run.id)
     if chosen.is_sweep:
         return await _fetch_sweep(chosen, Collector(transport, currency, into), into)
@@ -54,7 +54,7 @@ async def _fetch_sweep(sweep: Chosen, collector: Collector, into: Path | None) -
     started = [run for run in sweep.runs if run.attempt]
     for number, run in enumerate(started, 1):
         await collector.fetch(run, f"[{number}/{len(started)}] ")
-    say(f"the files of {sweep.name} are in {into or sweep_directory(sweep.runs[0].project, sweep.name)}")
+    say(f"the files of {sweep.name} are in {places_of(newest_parts(sweep.runs), into)}")
     if count := sum(not run.has_ended for run in sweep.runs):
         say(
             f"warning: {count} of its runs have not ended; `ciro logs -f {sweep.name}` waits for them, and fetches them"
@@ -64,7 +64,7 @@ async def _fetch_sweep(sweep: Chosen, collector: Collector, into: Path | None) -
 
 async def _fetch_code(transport: Transport, chosen: Chosen, into: Path | None) -> bool:
     run = chosen.runs[0]
-    directory = into or sweep_directory(run.project, f"{chosen.name}-code")
+    directory = into or usual_directory(run.project, f"{chosen.name}-code")
     check_directory(directory)
     await code.fetch(transport, run, directory)
     say(f"the code of {chosen.name} is in {directory}")

@@ -1,12 +1,15 @@
 """Finds out what `ciro run` or `ciro shell` is to start: one run, a sweep, or the failures of one."""
 
 import argparse
-from typing import NamedTuple
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, NamedTuple
 
 from .._amounts import currency_of
 from .._errors import CiroError
-from .._runs import code, combinations, origin, sweeps, tasks
+from .._runs import combinations, command_line, origin, sweeps, tasks
 from .._runs.directory import directory_for, record_in
+from .._runs.on_worker._ciro_run.plan import ORIGIN, RUNNER, TIMES
 from .._runs.options import Options
 from .._runs.outcome import of_part
 from .._runs.run import Part, Run
@@ -37,9 +40,17 @@ async def of(transport: Transport, given: argparse.Namespace) -> Intent:
         earlier = await sweeps.choose(transport, given.earlier)
     is_sweep = bool(given.each or (earlier and earlier.is_sweep))
     _check_sweep(given, options, is_sweep)
-    combinations.check_used(given.each, [*(options.command or []), *options.wanted.env.values()])
-    groups = tasks.grouped(tasks.of_new(given.each, earlier), options.invocation["per_gpu"])
+    combinations.check_used([it.name for it in given.each], _texts_of(options))
+    if given.each and options.command:
+        combinations.check_assignments(given.each, command_line.parse(options.command).env, _texts_of(options))
+    failed_sources = await _failed_parts(transport, earlier, None) if earlier and earlier.is_sweep else []
+    groups = tasks.grouped(tasks.of_new(given.each, earlier, failed_sources), options.invocation["per_gpu"])
     return Intent(options._replace(is_sweep=is_sweep), groups)
+
+
+def _texts_of(options: Options) -> list[str]:
+    """The texts in which placeholders are replaced."""
+    return [*(options.command or []), *options.wanted.env.values()]
 
 
 def _check_sweep(given: argparse.Namespace, options: Options, is_sweep: bool) -> None:
@@ -61,7 +72,10 @@ async def _taken_from(transport: Transport, earlier: Chosen, given: argparse.Nam
     if not made_from or not takeover.is_here(newest, made_from):
         return None
     values = {} if earlier.is_sweep else newest.parts()[0].values()
-    return takeover.for_from(earlier.name, made_from, run_options.command_of(given) or [], values, earlier.is_sweep)
+    taken = takeover.for_from(earlier.name, made_from, run_options.command_of(given) or [], values, earlier.is_sweep)
+    if taken:
+        takeover.check_input(earlier.name, newest)
+    return taken
 
 
 async def _of_retry(transport: Transport, given: argparse.Namespace) -> Intent:
@@ -81,27 +95,34 @@ async def _of_retry(transport: Transport, given: argparse.Namespace) -> Intent:
         place = f"{newest.project}/{made_from['directory']}".removesuffix("/.")
         raise CiroError("usage", f"{sweep.name} was started in the directory {place}", "Run the command there.")
     given.command, given.earlier = made_from["command"], made_from["earlier"]
+    takeover.check_input(sweep.name, newest)
     options = run_options.options_of(given, takeover.for_retry(sweep.name, made_from), is_sweep=True)
     _check_sweep(given, options, is_sweep=True)
-    failed = await _failed_parts(transport, sweep, given)
+    used = combinations.placeholders_in([*made_from["command"], *made_from["options"].get("env", [])])
+    combinations.check_used([name for name in newest.parts()[0].values() if name in used], _texts_of(options))
+    failed = await _failed_parts(transport, sweep, given.into)
     earlier = await sweeps.choose(transport, given.earlier) if given.earlier and failed else None
-    return Intent(options, tasks.grouped(tasks.of_retry(failed, earlier), options.invocation["per_gpu"]), sweep)
+    failed_sources = await _failed_parts(transport, earlier, None) if earlier else []
+    groups = tasks.grouped(tasks.of_retry(failed, earlier, failed_sources), options.invocation["per_gpu"])
+    return Intent(options, groups, sweep)
 
 
-async def _failed_parts(transport: Transport, sweep: Chosen, given: argparse.Namespace) -> list[Part]:
+async def _failed_parts(transport: Transport, sweep: Chosen, into: Path | None) -> list[Part]:
     """Only the files of a run with several commands tell which of them have completed."""
     ended = [it for it in sweeps.newest_parts(sweep.runs) if it.run.has_ended and it.run.state != "completed"]
-    collector = Collector(transport, await currency_of(transport), given.into)
+    collector = Collector(transport, await currency_of(transport), into)
     for run in {part.run.id: part.run for part in ended if part.has_neighbours()}.values():
         if not collector.has(run):
             await collector.fetch(run)
     if not collector.is_whole:
-        raise CiroError("not_fetched", "without those files, completed commands would be paid for again")
-    return [part for part in ended if of_part(part, record_in(directory_for(part, given.into)).get("end")).exit_code]
+        raise CiroError("not_fetched", f"only those files tell which commands of {sweep.name} have completed")
+    return [part for part in ended if of_part(part, record_in(directory_for(part, into)).get("end")).exit_code]
 
 
-def has_other_code(run: Run, submission: dict[str, object]) -> bool:
-    def digests(of: Run) -> set[str]:
-        return {item["sha256"].removeprefix("0x") for item in code.items_of(of)}
+def has_other_inputs(run: Run, submission: Mapping[str, Any]) -> bool:
+    """Whether its code, data, packages or standard input differ."""
 
-    return digests(run) != digests(Run(run.job | {"shared": submission["shared"]}))
+    def digests(job: Mapping[str, Any]) -> set[str]:
+        return {it["sha256"].removeprefix("0x") for it in job["shared"] if it["name"] not in (ORIGIN, RUNNER, TIMES)}
+
+    return digests(run.job) != digests(submission)

@@ -214,11 +214,13 @@ def _of_run(run: Run, currency: Currency) -> list[str]:
 
 
 def _of_sweep(runs: list[Run], currency: Currency) -> list[str]:
-    """Its time is the sum over its runs. The counts leave out the runs that were repeated."""
-    newest = {part.run.id: part.run for part in sweeps.newest_parts(runs)}.values()
+    """The time is the sum over its runs. The counts leave out the runs that were repeated."""
+    kept = collections.Counter(part.run for part in sweeps.newest_parts(runs))
     words = {state: word for word, states in _STATES.items() for state in states.split(",")}
-    counts = collections.Counter(words[run.state] for run in newest)
-    state = ", ".join(f"{counts[word]} {word}" for word in _STATES if counts[word])
+    counts = collections.Counter(
+        words[run.state] if kept[run] == len(run.parts()) else "partly repeated" for run in kept
+    )
+    state = ", ".join(f"{counts[word]} {word}" for word in [*_STATES, "partly repeated"] if counts[word])
     machines = sorted({run.machine() for run in runs} - {""})
     machine = f"{len(machines)} workers" if machines[1:] else "".join(machines) or "-"
     seconds = duration_text(sum(run.seconds() or 0 for run in runs))

@@ -36,8 +36,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 async def main(arguments: argparse.Namespace) -> int:
     if arguments.reverse and not arguments.sort:
         raise CiroError("usage", "--reverse needs --sort COLUMN")
-    if arguments.into:
-        check_sweep_directory(arguments.into)
     async with connected() as transport:
         currency = await currency_of(transport)
         collector = Collector(transport, currency, arguments.into)
@@ -68,6 +66,8 @@ async def _records(
     if not sweep.is_sweep:
         hint = f"Its sweep is {sweep.runs[0].sweep}." if sweep.runs[0].sweep else "`ciro run --each` starts a sweep."
         raise CiroError("usage", f"{sweep.name} is a single run, and this command takes a sweep", hint)
+    if arguments.into:
+        check_sweep_directory(arguments.into, sweep.name)
     for run in sweep.runs:
         if run.has_ended and run.attempt and not collector.has(run) and not run.job.get("files_removed"):
             await collector.fetch(run)

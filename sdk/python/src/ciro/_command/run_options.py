@@ -209,7 +209,7 @@ def command_of(given: argparse.Namespace) -> list[str] | None:
 
 
 def options_of(given: argparse.Namespace, taken: Taken | None = None, is_sweep: bool = False) -> Options:
-    """It also adds the `taken` options of an earlier run, and the settings of the files, to `given`."""
+    """Also adds the `taken` options of an earlier run, and the settings of the files, to `given`."""
     command = command_of(given)
     _check_variables([*given.env, *given.secret, *(command_line.parse(command).env.items() if command else ())])
     typed = argparse.Namespace(**vars(given))

@@ -7,13 +7,12 @@ it, or if it is killed.
 import argparse
 import asyncio
 import hashlib
-import shlex
 from pathlib import Path
 
 from .._amounts import Currency, currency_of
 from .._errors import CiroError
 from .._runs import launch, names, results, sweep_submission, sweeps
-from .._runs.directory import check_sweep_directory, sweep_directory
+from .._runs.directory import check_sweep_directory, places_of
 from .._runs.on_worker._ciro_run.plan import FAILED, INTERRUPTED
 from .._runs.screen import counted, say
 from .._runs.sweep_progress import Collector, SweepFollower
@@ -22,14 +21,14 @@ from .._runs.sweeps import Chosen
 from .._transport import Transport
 from . import tables
 from .cancel import cancel_all
-from .intent import Intent, has_other_code
+from .intent import Intent, has_other_inputs
 from .interrupts import Interrupts
 
 _ROWS_MAX = 50
 
 
 async def start(transport: Transport, wanted: Intent, arguments: argparse.Namespace) -> int:
-    check_sweep_directory(arguments.into or Path.home() / "ciro-runs")
+    check_sweep_directory(arguments.into or Path.home() / "ciro-runs", wanted.repeated and wanted.repeated.name)
     if wanted.repeated and not wanted.groups:
         say(f"{wanted.repeated.name} has no command that has failed")
         return 0
@@ -42,7 +41,11 @@ async def start(transport: Transport, wanted: Intent, arguments: argparse.Namesp
         print(sweep)
         return 0
     say(f"{sweep} is submitted")
-    skipped = {run.id for run in wanted.repeated.runs if run.has_ended} if wanted.repeated else set()
+    is_here = Collector(transport, currency, arguments.into).has
+    earlier = wanted.repeated.runs if wanted.repeated else []
+    skipped = {
+        run.id for run in earlier if run.has_ended and (is_here(run) or not run.attempt or run.job.get("files_removed"))
+    }
     return await _until_end(transport, sweep, currency, arguments.into, skipped)
 
 
@@ -66,8 +69,8 @@ async def _submit_new(transport: Transport, wanted: Intent, arguments: argparse.
     prepared = await launch.prepare(
         transport, options._replace(is_confirmed=options.is_confirmed or bool(existing)), groups
     )
-    if existing and has_other_code(existing[0], prepared.submissions[0]):
-        say("warning: the code has changed since, so the new runs differ from those")
+    if existing and has_other_inputs(existing[0], prepared.submissions[0]):
+        say("warning: the code, data or packages have changed since, so the new runs differ from those")
     note.write(sweep)
     try:
         await sweep_submission.submit(
@@ -86,8 +89,8 @@ async def _submit_new(transport: Transport, wanted: Intent, arguments: argparse.
 async def _repeat(transport: Transport, wanted: Intent, earlier: Chosen) -> tuple[str, Currency]:
     """The key follows from the sweep's runs, so two retries at once make one."""
     prepared = await launch.prepare(transport, wanted.options, wanted.groups)
-    if has_other_code(earlier.runs[0], prepared.submissions[0]):
-        say("warning: the code has changed since the sweep began, so the new runs differ from the others")
+    if has_other_inputs(earlier.runs[0], prepared.submissions[0]):
+        say("warning: the code, data or packages have changed, so the new runs differ from the others")
     key = hashlib.sha256(" ".join(run.id for run in earlier.runs).encode()).hexdigest()
     submissions = sweep_submission.named(prepared.submissions, earlier.name, earlier.runs)
     await sweep_submission.submit(transport, Unfinished(earlier.name, key), submissions, earlier.runs)
@@ -129,9 +132,8 @@ async def follow(transport: Transport, sweep: str, currency: Currency, into: Pat
     owed = sum(int(run.job["owed"] or 0) for run in runs)
     cost = currency.text(owed) if owed else "nothing"
     say(f"{sweep}: {len(rows) - failed} of {len(rows)} have completed, and it has cost {cost}")
-    command = f"ciro results {sweep}" + f" --into {shlex.quote(str(into))}" * bool(into)
-    directory = into or sweep_directory(runs[0].project, sweep)
-    say(f"the files are in {directory}. `{command} --sort COLUMN` compares them.")
+    places = places_of(sweeps.newest_parts(runs), into)
+    say(f"the files are in {places}. `ciro results {sweep} --sort COLUMN` compares them.")
     if failed:
         say(f"ciro-output.log has the output of each, and `ciro run --retry {sweep}` repeats the other {failed}.")
     return FAILED if not collector.is_whole else int(bool(failed))

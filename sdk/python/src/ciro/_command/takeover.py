@@ -12,8 +12,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .._errors import CiroError
-from .._runs import command_line, selection
+from .._runs import command_line, selection, standard_input
 from .._runs.combinations import Values, fill
+from .._runs.on_worker._ciro_run.plan import INPUT
 from .._runs.origin import Origin, Table
 from .._runs.run import Run
 from .._runs.screen import duration_text, say
@@ -60,6 +61,12 @@ def is_here(run: Run, origin: Origin) -> bool:
     """Whether the run was started in this directory of this project, so that its paths mean the same."""
     root = selection.root_here()
     return run.project == root.name and Path.cwd() == root / origin["directory"]
+
+
+def check_input(name: str, run: Run) -> None:
+    """Many programs succeed with an empty input."""
+    if any(it["name"] == INPUT and it["size"] for it in run.job["shared"]) and standard_input.kind() != "sent":
+        raise CiroError("usage", f"{name} had a file on its standard input", "Add <FILE. An empty file gives it none.")
 
 
 def for_retry(sweep: str, origin: Origin) -> Taken:

@@ -5,7 +5,7 @@ import collections
 import itertools
 import math
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from .._errors import CiroError
@@ -33,6 +33,12 @@ def parse(text: str) -> Each:
     if not equals or not re.fullmatch(_NAME, name):
         raise argparse.ArgumentTypeError("expected NAME=VALUES, such as seed=1..5 or lr=0.1,0.01")
     items = [item.strip().replace("\\,", ",") for item in re.split(r"(?<!\\),", listed)]
+    if re.fullmatch(r"[0-9]+-[0-9]+(:[0-9]+)?(%[0-9]+)?", listed):
+        raise argparse.ArgumentTypeError(f"{listed} would be one value: write a range as 0..3")
+    if len(items) == 1 and "*" in listed:
+        raise argparse.ArgumentTypeError(
+            f"{listed} would be one value: list the files, as by $(ls PATTERN | paste -sd,)"
+        )
     values = [value for item in items for value in _expanded(item)]
     if twice := [value for value, count in collections.Counter(values).items() if count > 1]:
         raise argparse.ArgumentTypeError(f"{name} has the value {twice[0]} twice")
@@ -70,10 +76,23 @@ def product(each: Sequence[Each], earlier: Sequence[Values] = ({},)) -> list[Val
     return [before | values for before in earlier for values in own]
 
 
-def check_used(each: Sequence[Each], texts: Iterable[str]) -> None:
+def placeholders_in(texts: Iterable[str]) -> set[str]:
+    return {name for text in texts for name in _PLACEHOLDER.findall(text)}
+
+
+def check_assignments(each: Sequence[Each], variables: Mapping[str, str], texts: Iterable[str]) -> None:
+    """`variables` stand before the command. A forgotten --each, or braces that a shell expands, would pass for one."""
+    names, used = {it.name for it in each}, placeholders_in(texts)
+    for name in (name for name, value in variables.items() if name in used and not placeholders_in([value])):
+        hint = f"Write its values as --each {name}=1..3 or --each {name}=a,b,c, without braces."
+        detail = f"--each has only one value of {name}" if name in names else f"{name} has no --each before it"
+        raise CiroError("usage", f"{detail}, and {name}={variables[name]} would set a variable", hint)
+
+
+def check_used(names: Iterable[str], texts: Iterable[str]) -> None:
     """Otherwise the same run would be paid for several times."""
-    used = {name for text in texts for name in _PLACEHOLDER.findall(text)}
-    if unused := [it.name for it in each if it.name not in used]:
+    used = placeholders_in(texts)
+    if unused := [name for name in names if name not in used]:
         hint = (
             f"Write {{{unused[0]}}} where its value belongs, as in --{unused[0]} {{{unused[0]}}}, with no $ before it."
         )

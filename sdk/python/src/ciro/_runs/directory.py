@@ -16,12 +16,13 @@ import shutil
 import tempfile
 import urllib.parse
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from .._errors import CiroError
 from .combinations import Values, label_of
+from .digests import cache_directory
 from .on_worker._ciro_run.names import some
 from .run import Part, Run
 from .unpacking import name_on_worker
@@ -52,11 +53,35 @@ def directory_for(part: Part, into: Path | None = None) -> Path:
 
 
 def sweep_directory(project: str, sweep: str) -> Path:
-    return Path.home() / "ciro-runs" / _as_directory(project) / _as_directory(sweep)
+    """The directory of its last `--into`, while that exists."""
+    with contextlib.suppress(OSError):
+        if (chosen := Path(os.fsdecode(_pointer(project, sweep).read_bytes()))).is_dir():
+            return chosen
+    return usual_directory(project, sweep)
+
+
+def usual_directory(project: str, name: str) -> Path:
+    return Path.home() / "ciro-runs" / _as_directory(project) / _as_directory(name)
+
+
+def _pointer(project: str, sweep: str) -> Path:
+    return cache_directory() / "directories" / _as_directory(project) / _as_directory(sweep)
+
+
+def remember_directory(run: Run, into: Path) -> None:
+    """So that later commands find the files of its sweep."""
+    if run.sweep:
+        _pointer(run.project, run.sweep).parent.mkdir(parents=True, exist_ok=True)
+        _pointer(run.project, run.sweep).write_bytes(os.fsencode(into.absolute()))
+
+
+def places_of(parts: Iterable[Part], into: Path | None) -> str:
+    """Names the directories that have those of the commands of a sweep."""
+    return some(list(dict.fromkeys(str(directory_for(part, into).parent) for part in parts)))
 
 
 def _own_directory(project: str, name: str, values: Values) -> Path:
-    return sweep_directory(project, name) / _as_values(values)
+    return usual_directory(project, name) / _as_values(values)
 
 
 def make_way_for(part: Part, into: Path | None) -> None:
@@ -88,9 +113,12 @@ def _as_values(values: Values) -> str:
     return f"{encoded[:_NAME_BYTES_MAX].decode(errors='ignore')}-{hashlib.sha256(encoded).hexdigest()[:8]}"
 
 
-def check_sweep_directory(directory: Path) -> None:
-    """For one that the user has named. It may have other files, since each combination gets its own directory."""
+def check_sweep_directory(directory: Path, sweep: str | None) -> None:
+    """For one that the user has named. It may have other files, but not those of another sweep."""
     check_directory(directory / uuid.uuid4().hex)
+    others = {record_in(path).get("run", {}).get("sweep") for path in directory.glob("*=*")} - {None, sweep}
+    if others:
+        raise CiroError("not_empty", f"{directory} has the files of {min(others)}", "Name another one with --into.")
 
 
 def check_directory(directory: Path, job_id: str = "") -> None:

@@ -17,7 +17,17 @@ from typing import NamedTuple
 from .._errors import ApiError, CiroError
 from .._transport import Transport
 from .archives import LAST, Archive, Archives, Downloads, Version, archives_of, why_missing
-from .directory import EARLIER, OF_ATTEMPT, changed_files, directory_for, drafts_in, make_way_for, place, record_in
+from .directory import (
+    EARLIER,
+    OF_ATTEMPT,
+    changed_files,
+    directory_for,
+    drafts_in,
+    make_way_for,
+    place,
+    record_in,
+    remember_directory,
+)
 from .on_worker._ciro_run.plan import CHANGES, LOG, SIGNAL_CODES, End
 from .run import Part, Run, read
 from .screen import say
@@ -53,6 +63,8 @@ class _Target(NamedTuple):
 
 async def fetch(transport: Transport, run: Run, into: Path | None) -> list[Fetched | None]:
     """One item for each of the run's commands. It is None if the run has saved nothing."""
+    if into:
+        remember_directory(run, into)
     for part in run.parts():
         make_way_for(part, into)
     directories = [directory_for(part, into) for part in run.parts()]

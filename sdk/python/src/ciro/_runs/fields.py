@@ -25,7 +25,7 @@ _LABEL_BYTES_MAX = 4000
 
 
 def of_all(options: Options, settled: Settled, place: Placement) -> dict[str, Any]:
-    """Those that the runs of a sweep have in common."""
+    """The fields that the runs of a sweep have in common."""
     fields = _of_options(options) | _of_type(place, settled.contents.secrets)
     fields |= _requirements(options.wishes, settled.cluster.get("worker_ids"))
     if settled.needs:

@@ -57,7 +57,7 @@ class Prepared(NamedTuple):
 
 
 async def prepare(transport: Transport, options: Options, groups: list[Group]) -> Prepared:
-    """It checks, reads and uploads once, however many groups there are."""
+    """Checks, reads and uploads once, however many groups there are."""
     settled = await _settle(transport, options, groups)
     files, funds, site = settled.contents.files, settled.funds, settled.site
     head = selection.head_of(settled.root)

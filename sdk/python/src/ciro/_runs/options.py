@@ -1,4 +1,4 @@
-"""What the user wants of a run, and what that becomes with the project and the cluster."""
+"""The options of a run, and what they become with the project and the cluster."""
 
 from pathlib import Path
 from typing import NamedTuple
@@ -44,7 +44,7 @@ class Options(NamedTuple):
 
 
 class Settled(NamedTuple):
-    """What all runs have in common, before any file is read."""
+    """The facts that all runs have in common, before any file is read."""
 
     root: Path
     cluster: offers.Cluster

@@ -1,11 +1,11 @@
-"""What a run was made from: the command as typed, the options, the commit and the lock.
+"""The origin of a run: the command as typed, the options, the commit and the lock.
 
 It travels as a shared file, and stays in the cluster as long as the run's code.
 
 Invariants
 
-* It has no secret's value, and not the URL of `--notify`.
-* Its options are taken over only if this client has written it. Without a token, anybody could have.
+* An origin has no secret's value, and not the URL of `--notify`.
+* Options are taken over only if this client has written them. Without a token, anybody could have.
 """
 
 import contextlib

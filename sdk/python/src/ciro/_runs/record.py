@@ -57,14 +57,14 @@ def read(directory: Path) -> Record:
 
 
 class Writer:
-    """It asks the cluster once about each worker."""
+    """Asks the cluster once about each worker."""
 
     def __init__(self, transport: Transport, currency: Currency) -> None:
         self._transport, self._currency = transport, currency
         self._gpus: dict[str, str | None] = {}
 
     async def write(self, part: Part, fetched: Fetched) -> None:
-        """What the cluster no longer knows stays as an earlier fetch has written it."""
+        """Fields that the cluster no longer knows stay as an earlier fetch has written them."""
         before, job = read(fetched.directory), part.run.job
         record = of(part, fetched.end, self._currency)
         record["resources"] = {name: it for name, it in (job.get("resources") or {}).items() if it is not None}

@@ -35,7 +35,10 @@ def records_of(runs: Sequence[Run], into: Path | None, currency: Currency) -> li
         directory = directory_for(part, into)
         fetched = record_in(directory)
         end = fetched.get("end") if fetched.get("has_ended") or part.has_neighbours() else None
-        records.append(record.of(part, end, currency) | {"path": str(directory) if fetched else None})
+        own = record.of(part, end, currency) | {"path": str(directory) if fetched else None}
+        if part.has_neighbours() and part.run.error_code() == "exit_code" and not fetched:
+            own["state"] = "unknown without its files"
+        records.append(own)
     return records
 
 

@@ -44,7 +44,7 @@ class Collector:
                 all_fetched = await ending.fetch_with_records(self._transport, run, self._into, self._records)
         except CiroError as error:
             self.is_whole = False
-            say(f"warning: {error.detail}. {error.hint}")
+            return say(f"warning: {error.detail}. {error.hint}")
         for part in run.parts():
             await self._tell(part, all_fetched[part.number], progress)
 

@@ -66,7 +66,7 @@ def new(name: str) -> Unfinished:
 
 
 def named(submissions: Sequence[Submission], sweep: str, earlier: Sequence[Run]) -> list[Submission]:
-    """Their numbers follow those of the sweep's `earlier` runs."""
+    """The numbers in the names follow those of the sweep's `earlier` runs."""
     numbers = (run.name.rpartition(".")[2] for run in earlier)
     first = max((int(number) for number in numbers if number.isdecimal()), default=0) + 1
     return [

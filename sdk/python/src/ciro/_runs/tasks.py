@@ -25,31 +25,30 @@ class Task(NamedTuple):
 Group = list[Task]
 
 
-def of_new(each: Sequence[Each], earlier: Chosen | None) -> list[Task]:
+def of_new(each: Sequence[Each], earlier: Chosen | None, failed_sources: Sequence[Part]) -> list[Task]:
     """A single run has one task without values."""
     if not earlier or not earlier.is_sweep:
         source = _only_part(earlier) if earlier else None
         return [Task(values, source) for values in combinations.product(each)]
-    sources = _with_files(sweeps.newest_parts(earlier.runs), earlier.name)
+    sources = _with_files(sweeps.newest_parts(earlier.runs), earlier.name, failed_sources)
     every = combinations.product(each, [part.values() for part in sources])
     count = len(every) // len(sources)
     return [Task(values, sources[place // count]) for place, values in enumerate(every)]
 
 
-def of_retry(failed: Sequence[Part], earlier: Chosen | None) -> list[Task]:
-    """`earlier` is what the sweep has started from. Its own failures may have been repeated since."""
-    if not earlier or not earlier.is_sweep:
-        source = _only_part(earlier) if earlier else None
-        return [Task(part.values(), source) for part in failed]
-    sources = {tuple(part.values().items()): part for part in sweeps.newest_parts(earlier.runs)}
-    count = len(next(iter(sources)))
+def of_retry(failed: Sequence[Part], earlier: Chosen | None, failed_sources: Sequence[Part]) -> list[Task]:
+    """`earlier` is what the sweep has started from. A step that has waited for it still needs it completed."""
+    if not earlier:
+        return [Task(part.values(), None) for part in failed]
+    parts = sweeps.newest_parts(earlier.runs) if earlier.is_sweep else [_only_part(earlier)]
+    count = len(parts[0].values()) if earlier.is_sweep else 0
+    sources = {tuple(part.values().items())[:count]: part for part in parts}
     tasks = []
     for part in failed:
         source = sources.get(tuple(part.values().items())[:count])
-        if not source or _has_no_files(source):
-            raise CiroError(
-                "no_files", f"{earlier.name} has no files for {part.label()}", f"Retry {earlier.name} first."
-            )
+        if not source or _has_no_files(source) or (part.run.job.get("after") and source in failed_sources):
+            hint = f"First run: ciro run --retry {earlier.name}" if earlier.is_sweep else "Start a new sweep."
+            raise CiroError("no_files", f"{part.label()} needs a run of {earlier.name} that has completed", hint)
         tasks.append(Task(part.values(), source))
     return tasks
 
@@ -67,14 +66,14 @@ def _has_no_files(part: Part) -> bool:
     return part.run.has_ended and part.run.state != "completed" and not job.get("saved") and not job.get("last_saves")
 
 
-def _with_files(parts: list[Part], sweep: str) -> list[Part]:
+def _with_files(parts: list[Part], sweep: str, failed: Sequence[Part]) -> list[Part]:
     kept = [part for part in parts if not _has_no_files(part)]
     if not kept:
         raise CiroError("no_files", f"no run of {sweep} has saved files", "Run the command without --from.")
     if lacking := [part.label() for part in parts if _has_no_files(part)]:
         say(f"warning: these have saved no files, and get no run: {some(lacking)}")
-    if failed := dict.fromkeys(it.run.name for it in kept if it.run.has_ended and it.run.state != "completed"):
-        say(f"warning: these have not completed, and their files are taken as they are: {some(list(failed))}")
+    if labels := [part.label() for part in failed if not _has_no_files(part)]:
+        say(f"warning: these have not completed, and their files are taken as they are: {some(labels)}")
     return kept
 
 

@@ -143,7 +143,7 @@ class Part(TypedDict):
 
     command: list[str]
     env: dict[str, str]
-    # Its values, for the lines of its output.
+    # The command's values, for the lines of its output.
     label: str
 
 

@@ -24,7 +24,7 @@ def add_files(outputs: str, files: Iterable[tuple[str, int, int]]) -> None:
 
 
 def add_wishes(outputs: str, wishes: Iterable[bytes]) -> None:
-    """They hold for the whole run, so only its top has any."""
+    """Wishes hold for the whole run, so only its top has any."""
     top, prefix = _top_of(outputs)
     if not prefix:
         _add(top, wishes)
