@@ -254,10 +254,10 @@ test("every button that changes the cluster works through `ciro ui`", async (sto
   const hasFailed = (id) => cluster.call(`/jobs/${id}?wait=terminal&timeout_secs=120`);
 
   await visit(page, "#/submit");
-  await page.getByLabel("Type").fill("render");
+  await page.getByLabel("Type").fill("sh");
   await page
     .getByLabel("Input files")
-    .setInputFiles({ name: "a", mimeType: "text/plain", buffer: Buffer.alloc(1 << 20) });
+    .setInputFiles({ name: "a", mimeType: "text/plain", buffer: Buffer.from("sleep 600 #".padEnd(1 << 20)) });
   await changes(button("Submit job"), null, /^\/files\/\w+\/upload$/, /^\/jobs(\/batch)?$/);
   await changes(button("Cancel job"), "Cancel job", /^\/jobs\/[\w-]+$/);
   for (const [hash, name] of [

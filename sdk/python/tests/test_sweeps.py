@@ -246,7 +246,7 @@ def test_the_same_command_takes_over_the_options_and_needs_the_secrets(ann, lab)
     assert taken in ann(*again, "3", TOKEN="y").stderr
     job = lab.job(f"{first}b")
     assert (job["resources"]["ram_mb"], job["timeout_secs"], job["callback"]) == (300, 3601, None)
-    ann.run(*OPTIONS, "--trusted", "--secret", "TOKEN", "--each", "n=1,2", "sh", "-c", "echo $TOKEN{n} >n", TOKEN="z")
+    ann.run(*OPTIONS, "--trusted", "--secret", "TOKEN", "--each", "n=1,2", "sh", "-c", "echo ${TOKEN}{n} >n", TOKEN="z")
     assert ann.fetched(f"{ann.name}/n=2") == {"n": "z2\n"}
 
 

@@ -32,6 +32,7 @@ export async function withFunctionFiles(read, listing) {
   const own = placed(parts, bytes.offset + bytes.size - sizeOf(parts));
   const others = listing.files.filter(({ name }) => name === RESULTS || !name.startsWith(".ciro-"));
   return {
+    offset: listing.offset,
     files: [...own.slice(0, FILES_MAX), ...others],
     isComplete: listing.isComplete && isWhole && own.length <= FILES_MAX,
   };

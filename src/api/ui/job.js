@@ -47,7 +47,7 @@ import { utilizationCard } from "./utilization.js";
  */
 export function jobPage({ id, query, draw }) {
   const log = jobLog(id, query, draw);
-  /** @type {(ReturnType<typeof jobOutput> & {savedLog?: () => Maybe<string>}) | undefined} */
+  /** @type {ReturnType<typeof jobOutput> | ReturnType<typeof runFiles> | undefined} */
   let files;
   const page = { title: `Job ${short(id)}`, load };
 
@@ -61,7 +61,8 @@ export function jobPage({ id, query, draw }) {
     const used = job.resources && orNull(await optional(get("/jobs/{id}/utilization", { id })));
     noteWorkerNames(why);
     page.title = job.name ?? page.title;
-    const output = (files ??= job.run ? runFiles(id, draw) : jobOutput(id, draw));
+    files ??= job.run ? runFiles(id, draw) : jobOutput(id, draw);
+    const output = files;
     output.follow(job);
     log.follow(job, why.attempts);
     const title = () => [
@@ -92,7 +93,7 @@ export function jobPage({ id, query, draw }) {
         h(
           "div",
           {},
-          job.run && log.view(job, why.attempts, output.savedLog?.()),
+          job.run && log.view(job, why.attempts, "savedLog" in output ? output.savedLog() : null),
           output.view(job),
           used && utilizationCard(job, used.points),
           pipelineCard(id, pipeline),

@@ -128,7 +128,7 @@ export function sweepTable(tag, draw) {
     if (counted !== JSON.stringify(counts)) {
       const found = await get("/jobs", { tag, client, state: "all", run: "true", limit: RUNS_MAX });
       const byAge = (/** @type {Job} */ a, /** @type {Job} */ b) =>
-        a.submitted_index - b.submitted_index || `${a.name}`.localeCompare(`${b.name}`, "en", { numeric: true });
+        `${a.name}`.localeCompare(`${b.name}`, "en", { numeric: true });
       jobs = found.jobs.filter((job) => job.sweep?.name === tag).sort(byAge);
       counted = JSON.stringify(counts);
     }

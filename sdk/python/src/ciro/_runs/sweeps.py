@@ -21,9 +21,9 @@ class Chosen(NamedTuple):
 
 
 async def runs_of(transport: Transport, sweep: str) -> list[Run]:
-    """With those that a later run has repeated."""
+    """By the numbers in their names, and with those that a later run has repeated."""
     runs = [run async for run in own_runs(transport, tag=sweep, limit=COMBINATIONS_MAX) if run.sweep == sweep]
-    return sorted(runs, key=Run.position)
+    return sorted(runs, key=lambda run: (len(run.name), run.name))
 
 
 async def choose(transport: Transport, name: str) -> Chosen:
