@@ -118,7 +118,7 @@ fn show_all(shares: &SharesBody) -> Result<(), Failure> {
     output::line("")?;
     show_limit(None, &shares.default_limit)?;
     show_visibility(shares.public)?;
-    let headings = ["worker", "state", "GPUs", "held", "free", "free CPUs", "GPU model", "used by owner"];
+    let headings = ["worker", "state", "GPUs", "held", "free", "free CPUs", "GPU model"];
     table("Workers", &headings, &shares.workers, worker)?;
     say_omitted(shares.workers_omitted, "worker");
     table("Queue", &["ahead", "job", "name", "client", "GPUs", "CPUs", "preemptible"], &shares.queue, place)?;
@@ -193,16 +193,9 @@ fn load(share: &ClientBody) -> Option<String> {
 fn worker(MachineBody { id, name, state, gpu_model, usage, owners_gpus, .. }: &MachineBody) -> Vec<String> {
     let name = printable(name.as_ref().unwrap_or(&short_ids(id)));
     let [total, held, free] = [&usage.total, &usage.held, &usage.free].map(|part| part.gpus.to_string());
-    vec![
-        name,
-        printable(state),
-        total,
-        held,
-        free,
-        usage.free.cpus.to_string(),
-        printable(gpu_model),
-        owners_gpus.to_string(),
-    ]
+    let of_owner =
+        if *owners_gpus > 0 { format!(", owner uses {}", counted(*owners_gpus, "GPU")) } else { String::new() };
+    vec![name, printable(state) + &of_owner, total, held, free, usage.free.cpus.to_string(), printable(gpu_model)]
 }
 
 fn place(PlaceBody { job_id, name, client, needs, preemptible, ahead }: &PlaceBody) -> Vec<String> {
