@@ -5,6 +5,7 @@ nvidia-smi is a script. It needs the Python package with its tests' tools, and t
 
 import itertools
 import os
+import random
 import statistics
 import sys
 import tempfile
@@ -37,6 +38,17 @@ def idle_seconds(lab: Lab, pc: Pc, user: User) -> list[float]:
     return [later[0] - earlier[1] for earlier, later in itertools.pairwise(times)]
 
 
+def seconds_after_owner(pc: Pc, user: User) -> float:
+    """From the end of the owner's training to the start of a run that has waited for it."""
+    pc.owner_trains()
+    until(lambda: pc.shown()["owners_gpus"])
+    name = detach(user, "--gpus", "1", "python", "use.py", pc.name, "0, 1", "0")
+    time.sleep(random.uniform(0, 5))
+    freed = time.time()
+    pc.owner_stops()
+    return float(user("logs", "-f", name).stdout.split()[1]) - freed
+
+
 def percent_of_a_core(pc: Pc) -> float:
     """Of the worker's own process, without nvidia-smi."""
 
@@ -54,6 +66,7 @@ def main(directory: Path) -> list[str]:
     with gpu_lab(directory) as lab:
         pc, user = lab.pc("pc", slots=2 * MEASURED), lab.user("ann")
         gaps = idle_seconds(lab, pc, user)
+        waits = [seconds_after_owner(pc, user) for _ in range(3)]
         line = ["--node", lab.devnet.urls()[0], "job", "submit", "--type", "sh", "--payload", "sleep 600"]
         ids = [lab.devnet.cli(*line, **user.env).strip() for _ in range(MEASURED)]
         unmeasured = percent_of_a_core(pc)
@@ -63,6 +76,7 @@ def main(directory: Path) -> list[str]:
         measured = percent_of_a_core(pc)
     return [
         f"idle between two runs: median {statistics.median(gaps):.2f} s, longest {max(gaps):.2f} s",
+        f"from the owner's end to a run's start: at most {max(waits):.1f} s",
         f"the worker with {MEASURED} runs: {measured:.2f} % of a core",
         f"the worker with {MEASURED} jobs that it does not measure: {unmeasured:.2f} % of a core",
     ]

@@ -112,6 +112,8 @@ impl Things {
             "/batches/open" => json!({"members": 0, "name_bytes": 0}),
             "/batches/members" => json!({"members": []}),
             "/jobs/replace" => json!({"ids": []}),
+            // An address is not looked up, and nothing is sent to it.
+            "/callbacks/check" => json!({"callback_url": "https://1.1.1.1/"}),
             "/jobs/{id}/compare" => json!({"type": "sha256", "payload": ""}),
             "/jobs/{id}/fetched" => json!({"sha256": []}),
             "/access/login" => json!({"secret": "0".repeat(64), "key": "0".repeat(64)}),
