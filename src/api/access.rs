@@ -13,11 +13,13 @@
 
 pub mod connection;
 mod need;
+pub mod origins;
 mod payer;
 mod prepaid;
 mod rates;
 mod routes;
 pub mod socket;
+pub mod token_expiry;
 pub mod transport;
 
 use std::net::IpAddr;
@@ -43,9 +45,10 @@ use ciro_domain::{State, Timestamp};
 
 use self::need::decide;
 use self::rates::{Key, Rates};
+use super::consistency::catch_up;
 use super::problem::{Code, Problem};
-use super::shares::Holder;
-use super::{Api, catch_up, json_format};
+use super::server::pools::Holder;
+use super::{Api, json_format};
 
 /// Reads of the newest state for tokens that this node does not know, per second.
 const UNKNOWN_TOKEN_READS: u32 = 10;

@@ -1,4 +1,18 @@
-//! The cluster's membership and log, and the transfer of leadership.
+//! `/cluster` and `/network`: the members of the cluster, and what nodes ask each other to describe them.
+//!
+//! This file has the routes for the members' logs, the transfer of leadership and the feature level.
+
+pub mod addresses;
+pub mod answers;
+pub mod backup;
+pub mod elections;
+pub mod member_body;
+pub mod member_views;
+pub mod members;
+pub mod network;
+pub mod own_addresses;
+pub mod question;
+pub mod separate_cluster;
 
 use ciro_bodies::cluster::{ClusterBody, HandedOverBody};
 use ciro_consensus as consensus;
@@ -9,11 +23,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::params::{PEER_ID, looks_like_peer_id};
 use super::problem::{Code, Problem};
 use super::request::Request;
+use super::request::params::{PEER_ID, looks_like_peer_id};
 use super::route::Route;
-use super::{Api, decode, json_format, member_views, respond};
+use super::{Api, decode, json_format, respond};
 
 const BODY_MAX: usize = 64 << 10;
 
@@ -106,7 +120,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         purged_index: status.purged,
         log_entries: status.last_log.saturating_sub(status.purged),
         feature_level: status.level,
-        storage: crate::member_body::storage(api.client().storage()),
+        storage: member_body::storage(api.client().storage()),
         handed_over: api.client().handed_over().as_ref().map(handed_over),
     })
 }

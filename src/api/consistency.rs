@@ -1,9 +1,16 @@
 //! How fresh a read must be, and how a node waits until its state is that fresh.
+//!
+//! [`session`] keeps a client from going back in time, [`catch_up`] keeps a node from deciding by an old state, and
+//! [`deadline`] stops a write that its client has given up.
+
+pub mod catch_up;
+pub mod deadline;
+pub mod session;
 
 use super::Api;
-use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
 use super::request::Request;
+use super::request::params::{Kind, Param};
 
 /// Attached to a response whose handler waited by itself: the index of the state that the handler then read.
 #[derive(Clone, Copy)]

@@ -33,11 +33,11 @@ use warp::reply::Response;
 use warp::sse::Event as Sent;
 
 use super::jobs::read::source_of;
-use super::params::{Kind, Param};
 use super::problem::{Code, Problem};
 use super::request::Request;
+use super::request::params::{Kind, Param};
 use super::route::{Header, Route};
-use super::shares::Permit;
+use super::server::pools::Permit;
 use super::{Api, json_format};
 use crate::access::{Need, Scope};
 use ciro_bodies::logs::ProgressEvent;

@@ -20,10 +20,10 @@ use warp::reply::Response;
 
 use self::machines::Machines;
 use crate::access::{Authorized, Need, Scope};
-use crate::presence::Presence;
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;
+use crate::workers::presence::Presence;
 use crate::{Api, respond};
 
 /// Most waiting jobs that are listed.

@@ -16,13 +16,14 @@ use futures::{StreamExt as _, stream};
 use tokio::sync::oneshot;
 use warp::reply::Response;
 
+use super::Api;
 use super::access::{Need, Scope};
-use super::download::{IF_NONE_MATCH, IF_RANGE, RANGE};
-use super::params::{self, Param};
 use super::problem::{Code, Problem};
 use super::request::Request;
+use super::request::params::{self, Param};
+use super::respond;
+use super::respond::download::{self, IF_NONE_MATCH, IF_RANGE, RANGE};
 use super::route::Route;
-use super::{Api, download, respond};
 
 const PATH: &str = "/files/{sha256}";
 

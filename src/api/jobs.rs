@@ -16,6 +16,7 @@ mod list;
 mod logs;
 mod narrowing;
 mod newest;
+pub mod open_pipes;
 pub(crate) mod openai;
 pub mod outdated;
 mod output;
@@ -51,11 +52,10 @@ use ciro_submission::Submission;
 use warp::http::Method;
 
 use super::Limits;
-use super::download::{IF_NONE_MATCH, IF_RANGE, RANGE};
-use super::end_cursor;
-use super::pagination;
-use super::params::{Kind, Param};
+use super::lists::{end_cursor, pagination};
 use super::problem::Code;
+use super::request::params::{Kind, Param};
+use super::respond::download::{IF_NONE_MATCH, IF_RANGE, RANGE};
 use super::route::{Header, Route};
 use crate::access::Need;
 

@@ -1,12 +1,15 @@
 //! The REST API of every node.
 //!
-//! All requests pass through [`router`]. It finds the route, checks parameters, media type and body against the route's
-//! declaration, waits for the requested freshness, and calls the handler. On the way back it turns a [`Problem`] into a
-//! problem document and adds the headers that every response has. A handler therefore sees valid parameters only, and
-//! returns a value or a problem.
+//! All requests pass through [`server::router`]. It finds the route, checks parameters, media type and body against the
+//! route's declaration, waits for the requested freshness, and calls the handler. On the way back it turns a
+//! [`Problem`] into a problem document and adds the headers that every response has. A handler therefore sees valid
+//! parameters only, and returns a value or a problem.
 //!
 //! Routes are data ([`route::Route`]). `/openapi.json` is generated from the same data, so it always describes the
 //! running node.
+//!
+//! [`server`] accepts connections. [`request`], [`respond`], [`problem`], [`lists`] and [`consistency`] serve all
+//! handlers. Each of the other modules has the routes of one subject.
 //!
 //! Invariants
 //!
@@ -19,56 +22,25 @@
 //! Deliberately absent: any knowledge of the leader beyond what [`ciro_consensus::Handle`] reports.
 
 mod access;
-mod addresses;
-mod answers;
-mod arrival;
-mod backup;
-mod catch_up;
 mod chain;
 mod cluster;
 mod consistency;
-mod csv;
-mod deadline;
-mod download;
-mod elections;
-mod end_cursor;
 mod events;
 mod fair_shares;
 mod files;
-mod health;
 mod history;
 mod jobs;
 mod kafka;
-mod member_body;
-mod member_views;
-mod members;
-mod metrics;
+mod lists;
 mod money;
-mod network;
-mod newcomers;
-mod open_pipes;
+mod node;
 mod openapi;
-mod origins;
-mod own_addresses;
-mod pagination;
-mod params;
-mod presence;
 mod problem;
-mod question;
 mod request;
 mod respond;
 mod route;
-mod router;
-mod search;
-mod separate_cluster;
 mod server;
-mod session;
-mod shares;
-mod status;
-mod tls;
-mod token_ends;
 mod ui;
-mod web_socket;
 mod workers;
 
 use std::sync::Arc;
@@ -76,18 +48,18 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
+pub use access::origins::origin_of;
 pub use access::{Options as AccessOptions, PlainHttp, socket as admin_socket, transport::parse_network};
-pub use answers::Answers;
-pub use health::not_enabled_warning;
+pub use cluster::answers::Answers;
+pub use cluster::member_views::MemberViews;
+pub use cluster::separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
+pub use consistency::session::is_older as is_older_session;
+pub use jobs::open_pipes::OpenPipes;
 pub use jobs::receipt;
-pub use member_views::MemberViews;
-pub use open_pipes::OpenPipes;
-pub use origins::origin_of;
+pub use node::health::not_enabled_warning;
 pub use problem::{Code, Problem};
-pub use separate_cluster::{IGNORED_EXPECT_WARNING, ignored_join_warning};
 pub use server::serve;
-pub use session::is_older as is_older_session;
-pub use tls::{Certificates, Error as CertificateError, Files as CertificateFiles};
+pub use server::tls::{Certificates, Error as CertificateError, Files as CertificateFiles};
 
 use ciro_base::egress;
 use ciro_base::soft_state::CallbackTries;
@@ -99,7 +71,7 @@ use ciro_domain::{Applied, Command, NodeId, Timestamp};
 use ciro_mesh as mesh;
 use ciro_submission::{Callbacks, SubmissionLimits, decode, json_format};
 
-use self::shares::Pool;
+use self::server::pools::Pool;
 
 /// Finds the tries of a waiting callback by the number of its event. `None` unless this node leads.
 pub type CallbackTriesLookup = Arc<dyn Fn(u64) -> Option<CallbackTries> + Send + Sync>;
@@ -139,7 +111,7 @@ pub struct Context {
 impl Context {
     /// The node's current values, for a scrape.
     pub fn gauges(&self) -> Gauges {
-        metrics::gauges(self)
+        node::metrics::gauges(self)
     }
 }
 
@@ -161,7 +133,7 @@ pub struct NodeInfo {
     pub not_enabled: Vec<&'static str>,
 }
 
-/// The limits of the API, and what happens when they are exceeded. Clients share them, see [`shares`].
+/// The limits of the API, and what happens when they are exceeded. Clients share them, see [`server::pools`].
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Connections of clients. Requests on further ones get 429.
@@ -245,10 +217,10 @@ struct Api {
     contract: Arc<openapi::Contract>,
     job_summary: Arc<jobs::SummaryCache>,
     too_low: Arc<jobs::too_low::Cache>,
-    elections: Arc<elections::Elections>,
-    cluster_warning: Arc<separate_cluster::WarningCache>,
+    elections: Arc<cluster::elections::Elections>,
+    cluster_warning: Arc<cluster::separate_cluster::WarningCache>,
     access: Arc<access::Counters>,
-    catch_up: Arc<catch_up::Rounds>,
+    catch_up: Arc<consistency::catch_up::Rounds>,
 }
 
 impl Api {
@@ -266,7 +238,7 @@ impl Api {
             contract: Arc::new(openapi::Contract::of(routes, &context.info.version, &context.limits)),
             job_summary: Arc::default(),
             too_low: Arc::default(),
-            elections: elections::Elections::watch(context.client.clone(), &tasks),
+            elections: cluster::elections::Elections::watch(context.client.clone(), &tasks),
             cluster_warning: Arc::default(),
             access: Arc::default(),
             catch_up: Arc::default(),
@@ -305,22 +277,22 @@ impl Api {
 /// Every route of the node.
 fn routes(limits: &Limits) -> Vec<route::Route> {
     [
-        health::routes(),
-        status::routes(),
-        metrics::routes(),
+        node::health::routes(),
+        node::status::routes(),
+        node::metrics::routes(),
         jobs::routes(limits),
         files::routes(),
         workers::routes(),
         fair_shares::routes(),
-        network::routes(),
+        cluster::network::routes(),
         chain::routes(),
         kafka::routes(),
         history::routes(),
         cluster::routes(),
-        addresses::routes(),
-        elections::routes(),
-        members::routes(),
-        backup::routes(),
+        cluster::addresses::routes(),
+        cluster::elections::routes(),
+        cluster::members::routes(),
+        cluster::backup::routes(),
         access::routes(),
         money::routes(),
         events::routes(),

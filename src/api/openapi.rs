@@ -206,7 +206,7 @@ fn path_schema(route: &Route) -> Value {
     match tag(route) {
         "jobs" => json!({"type": "string", "format": "uuid"}),
         "access" if route.path.starts_with("/tokens/") => json!({"type": "string", "pattern": TOKEN_ID}),
-        "workers" | "cluster" | "access" => json!({"type": "string", "pattern": super::params::PEER_ID}),
+        "workers" | "cluster" | "access" => json!({"type": "string", "pattern": super::request::params::PEER_ID}),
         "blockchain" if route.path.starts_with("/blockchain/jobs/") => json!({"type": "string", "format": "uuid"}),
         "kafka" | "blockchain" => json!({"type": "string", "pattern": "^[1-9][0-9]{0,18}$"}),
         _ => json!({"type": "string", "minLength": 1}),

@@ -1,5 +1,7 @@
 //! A request as handlers see it: with an id, checked parameters, and a body within its limits.
 
+pub mod params;
+
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,11 +14,11 @@ use ciro_mesh::transfer_time;
 use futures::{Stream, StreamExt};
 use warp::http::{HeaderMap, header};
 
+use self::params::looks_like_peer_id;
 use super::Limits;
 use super::access::{Authorized, Connection};
-use super::params::looks_like_peer_id;
 use super::problem::{Code, Problem};
-use super::shares::{Permit, Pool};
+use super::server::pools::{Permit, Pool};
 
 /// Maximum length of request ids and idempotency keys, in bytes.
 const REQUEST_ID_MAX: usize = 128;
@@ -314,7 +316,7 @@ pub fn media_type(headers: &HeaderMap) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shares::Holder;
+    use crate::server::pools::Holder;
     use futures::stream;
 
     const SPEC: BodySpec = BodySpec { required: true, limit: 4, media: &["application/json"], schemas: vec![] };

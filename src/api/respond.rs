@@ -1,5 +1,7 @@
 //! Successful responses.
 
+pub mod download;
+
 use serde::Serialize;
 use warp::http::header::{CACHE_CONTROL, CONTENT_TYPE, LOCATION};
 use warp::http::{HeaderValue, StatusCode};

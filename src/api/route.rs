@@ -9,12 +9,11 @@ use utoipa::openapi::{RefOr, Schema};
 use warp::http::Method;
 use warp::reply::Response;
 
-use super::Api;
 use super::access::Need;
-use super::consistency;
-use super::params::Param;
 use super::problem::{Code, Problem};
+use super::request::params::Param;
 use super::request::{BodySpec, Request};
+use super::{Api, consistency};
 
 pub type Handler = Arc<dyn Fn(Api, Request) -> BoxFuture<'static, Result<Response, Problem>> + Send + Sync>;
 pub type Components = Vec<(String, RefOr<Schema>)>;

@@ -2,13 +2,20 @@
 //! shutdown, and both TLS and plain HTTP on one port.
 //!
 //! More connections are accepted than clients may keep, so that probes and administrators get one. At that bound the
-//! oldest of the [newcomers](super::newcomers) is closed for the next. When the tasks are asked to stop, the listener
+//! oldest of the [newcomers](newcomers) is closed for the next. When the tasks are asked to stop, the listener
 //! closes, connections finish their current request, and those that are still open after the drain time are closed.
 //!
 //! The first byte of a connection tells whether the client speaks TLS. After the answer 101, a connection continues
-//! in its task as a [WebSocket](super::web_socket), whose route watches its caller's access.
+//! in its task as a [WebSocket](web_socket), whose route watches its caller's access.
 //!
 //! Only HTTP/1.1 is supported, because connections with HTTP/2 would need limits of their own.
+
+pub mod arrival;
+pub mod newcomers;
+pub mod pools;
+mod router;
+pub mod tls;
+pub mod web_socket;
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -26,11 +33,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use warp::filters::BoxedFilter;
 use warp::reply::Response;
 
+use self::arrival::Watched;
+use self::newcomers::Newcomers;
+use self::router::Router;
+use self::web_socket::Stream;
 use super::access::Connection;
-use super::arrival::Watched;
-use super::newcomers::Newcomers;
-use super::router::{self, Router};
-use super::web_socket::Stream;
 use super::{Certificates, Context, Limits};
 
 /// Pause after a failed accept, for example because of too many open files, which does not pass at once.

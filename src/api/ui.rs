@@ -13,11 +13,12 @@ use serde_json::json;
 use warp::http::{HeaderValue, StatusCode, header};
 use warp::reply::Response;
 
-use super::access::Need;
+use super::access::{Need, origins};
+use super::cluster::member_views;
 use super::problem::{Code, Problem};
 use super::request::Request;
 use super::route::Route;
-use super::{Api, member_views, origins, respond};
+use super::{Api, respond};
 
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";

@@ -2,6 +2,7 @@
 
 mod earnings;
 mod failures;
+pub mod presence;
 pub mod regions;
 mod registration;
 mod reputation;
@@ -18,17 +19,16 @@ use utoipa::ToSchema;
 use warp::http::Method;
 use warp::reply::Response;
 
+use self::presence::Presence;
 use self::registration::Registration;
 use self::reputation::ReputationBody;
-use super::decode;
 use super::fair_shares::machines::Machine;
-use super::pagination::{self, Page, after};
-use super::params::{Kind, Param};
-use super::presence::Presence;
+use super::lists::pagination::{self, Page, after};
 use super::problem::{Code, Problem};
 use super::request::Request;
+use super::request::params::{Kind, Param};
 use super::route::Route;
-use super::{Api, json_format, respond};
+use super::{Api, decode, json_format, respond};
 use ciro_bodies::inputs::ResourcesBody;
 
 /// Maximum size of a registration in bytes.
@@ -166,7 +166,7 @@ async fn list(api: Api, request: Request) -> Result<Response, Problem> {
             wanted => state.as_str() == wanted,
         };
         in_state
-            && request.text("search").is_none_or(|text| crate::search::finds_worker(worker, text))
+            && request.text("search").is_none_or(|text| crate::lists::search::finds_worker(worker, text))
             && region.is_none_or(|region| region == worker.location.region)
             && job_type.is_none_or(|kind| worker.capabilities.job_types.iter().any(|known| known == kind))
     };

@@ -11,11 +11,11 @@ use warp::http::HeaderValue;
 
 use super::need::{Need, Scope, decide};
 use super::{Options, parse_token};
-use crate::arrival::Arrival;
-use crate::newcomers::Newcomer;
 use crate::problem::Problem;
-use crate::shares::{Holder, Permit, Pool};
-use crate::web_socket::Upgrade;
+use crate::server::arrival::Arrival;
+use crate::server::newcomers::Newcomer;
+use crate::server::pools::{Holder, Permit, Pool};
+use crate::server::web_socket::Upgrade;
 
 /// How often open connections are compared with the state.
 const CHECK_EVERY: Duration = Duration::from_millis(500);

@@ -18,12 +18,12 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use self::fields::{DAY_SECS, account_names, accounts, accounts_schema, right_names, within};
-use super::Need;
+use super::{Need, token_expiry};
 use crate::decode::{self, Int};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, json_format, respond, token_ends};
+use crate::{Api, json_format, respond};
 
 const BODY_MAX: usize = 8 << 10;
 
@@ -104,7 +104,7 @@ async fn me(api: Api, request: Request) -> Result<Response, Problem> {
         accounts: account_names(token.map_or(&Accounts::Any, |token| &token.accounts)),
         expires_at: token.and_then(|token| token.expires_at).map(json_format::time),
         prepaid: token.is_some_and(|token| api.client().read(|state| state.prepaid_token(token.id).is_some())),
-        warning: token.and_then(|token| token_ends::for_user(token, api.client().log_now())),
+        warning: token.and_then(|token| token_expiry::for_user(token, api.client().log_now())),
         required: api.client().read(State::requires_tokens),
     })
 }

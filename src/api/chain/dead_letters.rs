@@ -7,7 +7,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::pagination::{self, Page, after};
+use crate::lists::pagination::{self, Page, after};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;

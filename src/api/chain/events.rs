@@ -15,9 +15,9 @@ use warp::reply::Response;
 
 use super::{amount, disabled};
 use crate::Api;
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 
 /// Most blocks of one answer. A request for more is refused with 400.

@@ -12,7 +12,7 @@ use ciro_domain::workers::worker::{Liveness, WorkerState};
 use ciro_domain::{State, Worker};
 
 use crate::json_format;
-use crate::presence::Presence;
+use crate::workers::presence::Presence;
 use ciro_bodies::inputs::ResourcesBody;
 
 const LISTED_MAX: usize = 100;

@@ -12,7 +12,7 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use crate::access::{Need, Scope};
-use crate::pagination::{self, Page};
+use crate::lists::pagination::{self, Page};
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::route::Route;

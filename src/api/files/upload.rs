@@ -12,8 +12,8 @@ use warp::http::{Method, StatusCode};
 use warp::reply::Response;
 
 use super::{PATH, key};
-use crate::params::{self, Param};
 use crate::problem::{Code, Problem};
+use crate::request::params::{self, Param};
 use crate::request::{Request, content_length};
 use crate::route::Route;
 use crate::{Api, respond};

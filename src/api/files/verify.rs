@@ -7,9 +7,9 @@ use ciro_files::{CopyState, Error};
 use warp::reply::Response;
 
 use super::{entry, key, named_owner, owner_param};
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, respond};
 

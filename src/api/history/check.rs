@@ -8,10 +8,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::end_cursor::{CURSOR_BYTES, cursor_of, position};
-use crate::params::{Kind, Param};
+use crate::lists::end_cursor::{CURSOR_BYTES, cursor_of, position};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, json_format, respond};
 

@@ -9,9 +9,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::params::{Kind, Param};
 use crate::problem::Problem;
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, json_format, respond};
 

@@ -3,7 +3,7 @@
 use crate::Api;
 use crate::access::Authorized;
 use crate::problem::{Code, Problem};
-use crate::shares::{Holder, Permit};
+use crate::server::pools::{Holder, Permit};
 
 /// Admits `jobs` of a client. Keep the permit until they are committed.
 pub fn admit(api: &Api, caller: &Authorized, jobs: usize) -> Result<Option<Permit>, Problem> {

@@ -9,7 +9,7 @@ use ciro_consensus as consensus;
 use ciro_domain::{JobId, JobState, State};
 
 use super::filter::Filter;
-use crate::pagination::Page;
+use crate::lists::pagination::Page;
 use crate::problem::Problem;
 use ciro_bodies::job::JobBody;
 

@@ -24,11 +24,12 @@ use warp::http::{HeaderValue, header};
 use warp::reply::Response;
 
 use super::read::{WAIT_DEFAULT_SECS, WAIT_MAX_SECS, read_job, wait_terminal};
+use crate::Api;
 use crate::access::Authorized;
+use crate::consistency::session;
 use crate::problem::{self, Code, Problem};
 use crate::request::Request;
 use crate::route::{Header, Route};
-use crate::{Api, session};
 use ciro_bodies::job::JobBody;
 use ciro_bodies::job_result::ResultBody;
 

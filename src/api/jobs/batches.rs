@@ -16,9 +16,9 @@ use warp::reply::Response;
 
 use super::submit::{commit, parsed};
 use crate::access::Need;
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, Limits, decode, json_format, respond};
 use ciro_bodies::job::client_name;

@@ -13,10 +13,10 @@ use super::explain::Reasons;
 use super::filter::{self, Filter};
 use super::submit::CANCEL_REASON;
 use crate::access::{Need, Payer};
-use crate::pagination::after;
-use crate::params::{Kind, Param};
+use crate::lists::pagination::after;
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, decode, respond};
 

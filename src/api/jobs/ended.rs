@@ -14,8 +14,8 @@ use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{State, Timestamp};
 
 use super::filter::Filter;
-use crate::end_cursor::{CURSOR_BYTES, cursor_of, key_of, position};
-use crate::pagination::Page;
+use crate::lists::end_cursor::{CURSOR_BYTES, cursor_of, key_of, position};
+use crate::lists::pagination::Page;
 use crate::problem::Problem;
 use crate::request::Request;
 use crate::{Api, history};

@@ -15,8 +15,8 @@ use ciro_submission::address;
 
 use crate::access::Scope;
 use crate::json_format;
-use crate::params::{IdPart, Kind, Param};
 use crate::request::Request;
+use crate::request::params::{IdPart, Kind, Param};
 use ciro_bodies::callback::CallbackBody;
 use ciro_bodies::job::{JobBody, worker_of};
 
@@ -228,7 +228,9 @@ fn finds(job: &Job, text: &String) -> bool {
     let of_run = job.spec.run_labels().into_iter().flat_map(|labels| [&labels.project, &labels.command]);
     let values = job.spec.sweep().into_iter().flat_map(|sweep| sweep.values.iter().flatten());
     let mut texts = of_run.chain(values).map(String::as_str).chain(job.spec.name());
-    texts.any(|it| crate::search::has_part(Some(it), text)) || job.spec.kind == *text || job.spec.tags.contains(text)
+    texts.any(|it| crate::lists::search::has_part(Some(it), text))
+        || job.spec.kind == *text
+        || job.spec.tags.contains(text)
 }
 
 /// Whether the job has this client address, or was submitted with a token of the client with this name.

@@ -7,9 +7,9 @@ use warp::reply::Response;
 use super::read::source_of;
 use super::submit::id_of_key;
 use crate::access::Need;
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, respond};
 

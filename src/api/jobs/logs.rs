@@ -21,11 +21,11 @@ use warp::reply::Response;
 
 use self::reader::{LogReader, Part};
 use crate::access::Need;
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
-use crate::shares::Holder;
+use crate::server::pools::Holder;
 use crate::{Api, json_format, respond};
 
 /// How long a request for JSON waits with `follow`. Shorter than proxies keep a silent connection.

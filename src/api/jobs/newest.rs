@@ -7,7 +7,7 @@ use ciro_domain::state::ends::Order;
 use ciro_domain::{Job, State};
 
 use super::filter::Filter;
-use crate::pagination::Page;
+use crate::lists::pagination::Page;
 use ciro_bodies::job::JobBody;
 
 /// A job's position in the list. Jobs of the same log entry have the same index and differ in the last bytes of their

@@ -6,9 +6,10 @@
 use ciro_domain::Rejection;
 use ciro_domain::command::Reply;
 
+use crate::Api;
 use crate::access::Authorized;
+use crate::consistency::catch_up;
 use crate::problem::{Code, Problem};
-use crate::{Api, catch_up};
 
 /// Whether a submission that was refused with `problem` may get another answer now.
 pub async fn may_differ_now(api: &Api, caller: &Authorized, problem: &Problem) -> bool {

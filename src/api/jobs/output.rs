@@ -27,7 +27,8 @@ use warp::reply::Response;
 use super::read::{read_any_job, read_result};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
-use crate::{Api, download, files};
+use crate::respond::download;
+use crate::{Api, files};
 
 const REPAIR: &str = "Submit the job again. For a batch, `job submit --update` runs the jobs whose outputs are gone.";
 

@@ -6,9 +6,9 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use crate::access::{Need, Scope};
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, respond};
 use ciro_bodies::job_result::ResultBody;

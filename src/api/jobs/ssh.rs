@@ -20,10 +20,11 @@ use warp::reply::Response;
 
 use self::entry::Entry;
 use super::read::read_job;
+use crate::Api;
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, web_socket};
+use crate::server::web_socket;
 
 /// The refusals that a worker may name, besides its failures.
 const WORKERS_CODES: [Code; 4] = [Code::SshNotPermitted, Code::SshNotAllowed, Code::NotRunning, Code::TooManyPipes];

@@ -10,7 +10,7 @@ use ciro_mesh::Lane;
 
 use super::explain::price_wait::{self, PriceWaits};
 use super::explain::price_wait_of;
-use crate::question::{Question, other_leader};
+use crate::cluster::question::{Question, other_leader};
 use crate::{Api, Context};
 
 const ASK_AFTER: Duration = Duration::from_secs(1);

@@ -18,9 +18,9 @@ use warp::reply::Response;
 
 use self::offers::{Credibility, FreeRoom, OFFERS_MAX, Offers, WorkerOffer};
 use crate::access::Need;
-use crate::params::{Kind, Param};
 use crate::problem::Problem;
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, respond};
 

@@ -8,10 +8,10 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use crate::pagination::{self, Page, after};
-use crate::params::{Kind, Param};
+use crate::lists::pagination::{self, Page, after};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, json_format, respond};
 

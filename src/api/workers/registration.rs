@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use crate::decode::{self, Int};
 use crate::json_format;
-use crate::params::{Kind, PEER_ID, Param};
+use crate::request::params::{Kind, PEER_ID, Param};
 
 /// The properties that a worker declares.
 #[derive(Deserialize, ToSchema)]

@@ -7,10 +7,10 @@ use utoipa::ToSchema;
 use warp::reply::Response;
 
 use crate::access::Need;
-use crate::pagination::{self, Page};
-use crate::params::{Kind, Param};
+use crate::lists::pagination::{self, Page};
 use crate::problem::Problem;
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, json_format, respond};
 

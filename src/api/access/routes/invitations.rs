@@ -17,12 +17,13 @@ use warp::reply::Response;
 use super::BODY_MAX;
 use super::fields::{DAY_SECS, name, within};
 use crate::access::{Need, count_wrong_secret, transport};
+use crate::cluster::member_views;
 use crate::decode::{self, Int};
 use crate::money::budgets::{self, Budget};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
 use crate::route::Route;
-use crate::{Api, json_format, member_views, respond};
+use crate::{Api, json_format, respond};
 
 const TTL_SECS: u64 = 7 * DAY_SECS;
 const TTL_MAX_SECS: u64 = 30 * DAY_SECS;
@@ -199,7 +200,7 @@ async fn budget(api: &Api, wish: &InvitationRequest) -> Result<Option<Budget>, P
 async fn nodes(api: &Api) -> Vec<NodeAddresses> {
     member_views::refresh(&api.context).await;
     let proves_id = |node: &NodeAddresses| node.addresses.iter().any(|address| address.contains("://@"));
-    let own = crate::own_addresses::of(&api.context);
+    let own = crate::cluster::own_addresses::of(&api.context);
     let others = member_views::addresses_of_others(&api.context);
     let alike: Vec<_> = others.into_iter().filter(|other| proves_id(other) == proves_id(&own)).collect();
     std::iter::once(own).chain(alike).take(NODES_MAX).collect()

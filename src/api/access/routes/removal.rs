@@ -10,9 +10,9 @@ use warp::reply::Response;
 
 use super::fields::name;
 use crate::access::Need;
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
 use crate::{Api, respond};
 

@@ -17,13 +17,14 @@ use super::fields::{
 };
 use crate::access::Need;
 use crate::access::need::decide;
+use crate::cluster::own_addresses;
 use crate::decode::{self, Int};
 use crate::money::budgets;
-use crate::params::{Kind, Param};
 use crate::problem::{Code, Problem};
 use crate::request::Request;
+use crate::request::params::{Kind, Param};
 use crate::route::Route;
-use crate::{Api, json_format, own_addresses, respond};
+use crate::{Api, json_format, respond};
 
 /// Validity of a token, unless the request says otherwise.
 const TTL_SECS: u64 = 365 * DAY_SECS;

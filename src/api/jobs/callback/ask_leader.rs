@@ -8,7 +8,7 @@ use ciro_base::soft_state::CallbackTries;
 use ciro_mesh::Lane;
 use tracing::debug;
 
-use crate::question::{Question, other_leader};
+use crate::cluster::question::{Question, other_leader};
 use crate::{Api, Context};
 
 /// Questions at a time. The leader serves twice as many of one node, so questions about jobs do not wait for these.

@@ -16,7 +16,7 @@ use tracing::debug;
 
 use super::here;
 use crate::Context;
-use crate::question::{LIMIT, Question, other_leader};
+use crate::cluster::question::{LIMIT, Question, other_leader};
 
 /// The leader's answer to a node that has applied this index: the index of the state that it was made from, then JSON.
 pub async fn answer(context: Context, tasks: &Tasks, id: JobId, applied: u64) -> Result<Bytes, String> {

@@ -18,8 +18,8 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_util::sync::CancellationToken;
 
-use crate::open_pipes::Place;
-use crate::web_socket::Stream;
+use crate::jobs::open_pipes::Place;
+use crate::server::web_socket::Stream;
 
 /// Most bytes of a message from the client, and of one to it.
 const RECEIVED_MAX: usize = 256 << 10;

@@ -11,11 +11,12 @@ use utoipa::ToSchema;
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
-use super::access::Need;
-use super::problem::Problem;
-use super::request::Request;
-use super::route::Route;
-use super::{Api, Context, member_views, own_addresses, respond};
+use super::{member_views, own_addresses};
+use crate::access::Need;
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::{Api, Context, respond};
 
 pub const HEADER: &str = "x-ciro-members";
 

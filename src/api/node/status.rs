@@ -8,15 +8,14 @@ use ciro_consensus as consensus;
 use ciro_domain::{JobState, State};
 use warp::reply::Response;
 
-use super::Api;
-use super::member_body::members;
-use super::member_views;
-use super::presence::Presence;
-use super::problem::Problem;
-use super::request::Request;
-use super::respond;
-use super::route::Route;
 use crate::access::Need;
+use crate::cluster::member_body::members;
+use crate::cluster::member_views;
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::workers::presence::Presence;
+use crate::{Api, respond};
 use ciro_bodies::cluster::MemberBody;
 use ciro_bodies::currency::CurrencyBody;
 
@@ -81,7 +80,7 @@ async fn get(api: Api, _request: Request) -> Result<Response, Problem> {
         ready: status.ready,
         currency: state.currency().map(CurrencyBody::of),
         unit: state.books().unit().map(CurrencyBody::of),
-        started_at: super::json_format::time(info.started),
+        started_at: crate::json_format::time(info.started),
         uptime_secs: clock::now().since(info.started) / 1_000,
     });
     respond::json(&body)

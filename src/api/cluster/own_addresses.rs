@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use ciro_domain::access::NodeAddresses;
 
-use super::Context;
+use crate::Context;
 
 /// A machine with containers has many addresses, and each makes an invitation longer.
 const HOSTS_MAX: usize = 3;

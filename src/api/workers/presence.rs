@@ -11,7 +11,7 @@ use ciro_base::soft_state::Heartbeats;
 use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{State, Worker};
 
-use super::Context;
+use crate::Context;
 
 /// The age up to which a message of the leader or a heartbeat counts. Elections and intervals of heartbeats are shorter.
 const RECENT: Duration = Duration::from_secs(5);

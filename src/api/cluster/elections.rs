@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::route::Route;
-use super::{Api, json_format, respond};
+use crate::route::Route;
+use crate::{Api, json_format, respond};
 
 const KEPT: usize = 50;
 const LOOK_EVERY: Duration = Duration::from_millis(200);

@@ -6,10 +6,10 @@ use utoipa::ToSchema;
 use warp::http::{HeaderValue, header};
 use warp::reply::Response;
 
-use super::params::{Kind, Param};
-use super::request::Request;
-use super::respond;
-use super::route::Route;
+use crate::request::Request;
+use crate::request::params::{Kind, Param};
+use crate::respond;
+use crate::route::Route;
 
 /// A cell that begins with one of these is a formula. Some spreadsheets also take the wide forms.
 const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use ciro_submission::{NAME, NAME_RULE, is_name};
 use serde_json::{Value, json};
 
-use super::json_format;
-use super::problem::{Code, Problem};
+use crate::json_format;
+use crate::problem::{Code, Problem};
 
 /// One query parameter of a route.
 #[derive(Clone, Debug)]

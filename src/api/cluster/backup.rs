@@ -23,11 +23,11 @@ use warp::Reply;
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
-use super::Api;
-use super::params::{Kind, Param};
-use super::problem::{Code, Problem};
-use super::request::Request;
-use super::route::Route;
+use crate::Api;
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::request::params::{Kind, Param};
+use crate::route::Route;
 
 /// Parts that are buffered for the client.
 const WAITING: usize = 4;

@@ -5,8 +5,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use ciro_base::tasks::Tasks;
 
-use crate::question::Question;
-use crate::{Context, jobs, member_views};
+use super::member_views;
+use super::question::Question;
+use crate::{Context, jobs};
 
 /// Refuses all questions until the API has started.
 #[derive(Clone, Default)]

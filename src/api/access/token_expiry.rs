@@ -4,8 +4,8 @@ use ciro_domain::access::Token;
 use ciro_domain::basics::plural::counted_as;
 use ciro_domain::{State, Timestamp};
 
-use super::json_format::time;
-use super::tls::WARN_MS;
+use crate::json_format::time;
+use crate::server::tls::WARN_MS;
 
 /// `None` if no token ends soon.
 pub fn for_operator(state: &State, now: Timestamp) -> Option<String> {

@@ -1,7 +1,7 @@
 //! Lists in pages: at most `limit` items, and a cursor for the next page.
 
-use super::params::{Kind, Param};
-use super::request::Request;
+use crate::request::Request;
+use crate::request::params::{Kind, Param};
 
 const LIMIT_DEFAULT: u64 = 50;
 const LIMIT_MAX: u64 = 1_000;

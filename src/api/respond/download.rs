@@ -17,11 +17,11 @@ use warp::Reply as _;
 use warp::http::{HeaderValue, StatusCode, header};
 use warp::reply::Response;
 
-use super::Api;
-use super::problem::{Code, Problem};
-use super::request::Request;
-use super::route::Header;
-use super::shares::Permit;
+use crate::Api;
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Header;
+use crate::server::pools::Permit;
 
 /// Parts that are buffered for the client.
 const WAITING: usize = 1;

@@ -17,9 +17,9 @@ use ciro_mesh::Lane;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::Context;
 use super::member_body::members;
 use super::question::Question;
+use crate::Context;
 use ciro_bodies::cluster::{MemberBody, StorageBody};
 
 /// Time for an answer, beside the round trip.
@@ -52,7 +52,7 @@ impl View {
             id: status.node,
             api_url: context.info.api_url.clone(),
             addresses: super::own_addresses::of(context).addresses,
-            storage: crate::member_body::storage(context.client.storage()),
+            storage: super::member_body::storage(context.client.storage()),
             round_trips_us: connected.filter_map(|it| Some((it.id.to_string(), context.mesh.rtt_us(it.id)?))).collect(),
             members: members(&status),
         }
@@ -146,7 +146,7 @@ fn is_reported_dead(context: &Context, leader: Option<NodeId>, member: NodeId) -
 /// Whether the disk of a member is full, or was when it last answered.
 pub fn is_full(context: &Context, member: NodeId) -> bool {
     if member == context.identity.id() {
-        return crate::member_body::storage(context.client.storage()).is_full();
+        return super::member_body::storage(context.client.storage()).is_full();
     }
     context.member_views.views.lock().get(&member).is_some_and(|(_, view)| view.storage.is_full())
 }

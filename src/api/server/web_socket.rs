@@ -1,6 +1,6 @@
 //! The handshake of a WebSocket (RFC 6455), and the handover of its connection.
 //!
-//! A handler answers 101, and leaves the rest of its work with the connection. The [server](super::server) continues
+//! A handler answers 101, and leaves the rest of its work with the connection. The [server](crate::server) continues
 //! with that work in the connection's own task, so the limits of connections still count it.
 
 use base64::Engine as _;
@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use warp::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use warp::reply::Response;
 
-use super::problem::{Code, Problem};
+use crate::problem::{Code, Problem};
 
 /// The standard's constant, by which a server shows that it has understood the request.
 const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use warp::http::{HeaderMap, HeaderValue, Uri, header};
 
-use super::problem::{Code, Problem};
-use super::{Context, member_views};
+use crate::Context;
+use crate::cluster::member_views;
+use crate::problem::{Code, Problem};
 
 const ANY: &str = "*";
 

@@ -7,12 +7,13 @@ use serde::Serialize;
 use utoipa::ToSchema;
 use warp::reply::Response;
 
-use super::pagination::{self, Page, after};
-use super::problem::Problem;
-use super::request::Request;
-use super::route::Route;
-use super::workers::regions::{self, RegionBody};
-use super::{Api, json_format, member_views, respond};
+use super::member_views;
+use crate::lists::pagination::{self, Page, after};
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::route::Route;
+use crate::workers::regions::{self, RegionBody};
+use crate::{Api, json_format, respond};
 
 pub fn routes() -> Vec<Route> {
     vec![

@@ -15,16 +15,17 @@ use warp::filters::BoxedFilter;
 use warp::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use warp::reply::Response;
 
-use super::access::{self, Connection, Need, Scope};
-use super::jobs::outdated;
-use super::jobs::read::{newest_source_of, read_any_job, source_of};
-use super::problem::{Code, Problem};
-use super::request::{Request, SharedBody, UnreadBody, body_memory, request_id};
-use super::route::{Effect, Route};
-use super::shares::{Holder, Pool};
-use super::{
-    Api, Context, addresses, catch_up, consistency, deadline, origins, params, respond, session, token_ends, web_socket,
-};
+use super::pools::{Holder, Pool};
+use super::web_socket;
+use crate::access::{self, Connection, Need, Scope, origins, token_expiry};
+use crate::cluster::addresses;
+use crate::consistency::{self, catch_up, deadline, session};
+use crate::jobs::outdated;
+use crate::jobs::read::{newest_source_of, read_any_job, source_of};
+use crate::problem::{Code, Problem};
+use crate::request::{Request, SharedBody, UnreadBody, body_memory, params, request_id};
+use crate::route::{Effect, Route};
+use crate::{Api, Context, respond};
 
 /// The routes and what their handlers need.
 pub struct Router {
@@ -97,7 +98,7 @@ pub fn filter(router: Arc<Router>, connection: Arc<Connection>) -> BoxedFilter<(
 
 impl Router {
     pub fn new(context: Context, tasks: Tasks) -> Self {
-        let routes = super::routes(&context.limits);
+        let routes = crate::routes(&context.limits);
         let room = body_memory(&context.limits);
         let node = as_value(context.client.summary().node);
         Self { api: Api::new(context, tasks, &routes), routes, room, node, leader: Mutex::default() }
@@ -255,7 +256,7 @@ impl Router {
         inbound.before.staleness_ms = client.summary().staleness_ms.unwrap_or(UNHEARD);
         inbound.before.applied = (route.method == Method::GET).then(|| client.read(State::applied));
         self.check_job(route, &request).await?;
-        let warning = request.caller.token.as_ref().and_then(|token| token_ends::for_user(token, client.log_now()));
+        let warning = request.caller.token.as_ref().and_then(|token| token_expiry::for_user(token, client.log_now()));
         let asks_for_members = addresses::asks_for_members(&request);
         let caller = request.caller.clone();
         let deadline = if route.method == Method::GET { None } else { deadline::of(&request.headers)? };

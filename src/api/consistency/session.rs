@@ -22,9 +22,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use warp::http::HeaderMap;
 
-use super::Api;
-use super::consistency::reach;
-use super::problem::{Code, Problem};
+use super::reach;
+use crate::Api;
+use crate::problem::{Code, Problem};
 
 pub const HEADER: &str = "x-ciro-session";
 

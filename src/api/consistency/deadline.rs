@@ -9,8 +9,8 @@ use ciro_base::clock;
 use ciro_domain::Timestamp;
 use warp::http::HeaderMap;
 
-use super::json_format;
-use super::problem::{Code, Problem};
+use crate::json_format;
+use crate::problem::{Code, Problem};
 
 const NAME: &str = "X-Ciro-Deadline";
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use warp::http::HeaderValue;
 use warp::reply::Response;
 
-use super::{Context, respond};
+use crate::{Context, respond};
 
 /// For a node that is alone although it expects others.
 pub const IGNORED_EXPECT_WARNING: &str = "\

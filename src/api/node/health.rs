@@ -18,15 +18,15 @@ use utoipa::ToSchema;
 use warp::http::StatusCode;
 use warp::reply::Response;
 
-use super::kafka::Summary;
-use super::member_body::dead_voters;
-use super::presence::Presence;
-use super::problem::{Code, Problem};
-use super::request::Request;
-use super::respond;
-use super::route::Route;
-use super::{Api, member_views, separate_cluster, token_ends};
-use crate::access::Need;
+use crate::access::{Need, token_expiry};
+use crate::cluster::member_body::dead_voters;
+use crate::cluster::{member_views, separate_cluster};
+use crate::kafka::Summary;
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::route::Route;
+use crate::workers::presence::Presence;
+use crate::{Api, respond};
 
 /// Silence of the leader beyond which the node is unhealthy. An ordinary election is much shorter.
 const STALE: Duration = Duration::from_secs(10);
@@ -88,7 +88,7 @@ impl Component {
 async fn health(api: Api, request: Request) -> Result<Response, Problem> {
     let status = api.client().status();
     let full_leader = full_leader(&api, &status).await;
-    let chain = || blockchain(&super::chain::Summary::of(&api.context));
+    let chain = || blockchain(&crate::chain::Summary::of(&api.context));
     let mut components = BTreeMap::from([
         ("raft", separate_cluster(&api).unwrap_or_else(|| raft(&status))),
         ("storage", storage(api.client().storage(), api.client().archive().missing, full_leader)),
@@ -350,7 +350,7 @@ fn backup(api: &Api) -> Component {
         |done| {
             format!(
                 "the last backup was taken at {} and has log index {}",
-                super::json_format::time(done.at),
+                crate::json_format::time(done.at),
                 done.index
             )
         },
@@ -400,7 +400,7 @@ fn kafka(summary: &Summary) -> Component {
 }
 
 /// The chain never makes a node unhealthy: only jobs that must be registered before they are distributed wait for it.
-fn blockchain(summary: &super::chain::Summary) -> Component {
+fn blockchain(summary: &crate::chain::Summary) -> Component {
     let alarms: Vec<String> = summary.alarms().into_iter().map(|alarm| alarm.detail).collect();
     if !alarms.is_empty() {
         return Component::new(Condition::Degraded, alarms.join("; "));
@@ -435,7 +435,7 @@ fn other_unit(state: &State) -> Option<Component> {
 
 fn tls(api: &Api) -> Component {
     let certificates = &api.context.certificates;
-    let valid = || format!("the certificate is valid until {}", super::json_format::time(certificates.expires()));
+    let valid = || format!("the certificate is valid until {}", crate::json_format::time(certificates.expires()));
     match certificates.warning() {
         Some(warning) => Component::new(Condition::Degraded, warning),
         None => Component::new(Condition::Healthy, valid()),
@@ -444,7 +444,7 @@ fn tls(api: &Api) -> Component {
 
 fn tokens(api: &Api) -> Component {
     let now = api.client().log_now();
-    match api.client().read(|state| token_ends::for_operator(state, now)) {
+    match api.client().read(|state| token_expiry::for_operator(state, now)) {
         Some(warning) => Component::new(Condition::Degraded, warning),
         None => Component::new(Condition::Healthy, "no token expires soon"),
     }
@@ -452,7 +452,7 @@ fn tokens(api: &Api) -> Component {
 
 /// The database never makes a node unhealthy: no job waits for it.
 fn database(api: &Api) -> Component {
-    let Some(summary) = super::history::Summary::of(&api.context) else {
+    let Some(summary) = crate::history::Summary::of(&api.context) else {
         return Component::new(Condition::Disabled, "not configured");
     };
     let alarms: Vec<String> = summary.alarms().into_iter().map(|alarm| alarm.detail).collect();

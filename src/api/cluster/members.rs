@@ -15,11 +15,11 @@ use utoipa::ToSchema;
 use warp::http::{Method, StatusCode};
 use warp::reply::Response;
 
-use super::params::{Kind, PEER_ID, Param, looks_like_peer_id};
-use super::problem::{Code, Problem};
-use super::request::Request;
-use super::route::Route;
-use super::{Api, decode, json_format, respond};
+use crate::problem::{Code, Problem};
+use crate::request::Request;
+use crate::request::params::{Kind, PEER_ID, Param, looks_like_peer_id};
+use crate::route::Route;
+use crate::{Api, decode, json_format, respond};
 
 const BODY_MAX: usize = 4 << 10;
 

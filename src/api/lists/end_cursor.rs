@@ -3,7 +3,7 @@
 use ciro_domain::state::ends::EndKey;
 use ciro_domain::{JobId, Timestamp};
 
-use crate::pagination::after;
+use super::pagination::after;
 use crate::request::Request;
 
 pub const CURSOR_BYTES: usize = 24;

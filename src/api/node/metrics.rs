@@ -13,16 +13,15 @@ use ciro_domain::state::ends::{EndKey, Order};
 use ciro_domain::{Job, State, Timestamp};
 use warp::reply::Response;
 
-use super::chain;
-use super::kafka::Summary;
-use super::member_body::dead_voters;
-use super::params::{Kind, Param};
-use super::presence::Presence;
-use super::problem::Problem;
-use super::request::Request;
-use super::route::Route;
 use super::status::job_counts;
-use super::{Api, Context, json_format, respond};
+use crate::cluster::member_body::dead_voters;
+use crate::kafka::Summary;
+use crate::problem::Problem;
+use crate::request::Request;
+use crate::request::params::{Kind, Param};
+use crate::route::Route;
+use crate::workers::presence::Presence;
+use crate::{Api, Context, chain, json_format, respond};
 
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 /// Prometheus' older text format. Browsers display it, but download OpenMetrics.
@@ -66,7 +65,7 @@ pub fn gauges(context: &Context) -> Gauges {
     let archive = context.client.archive();
     let kafka = Summary::of(context).gauges();
     let chain = chain::Summary::of(context).gauges();
-    let history = super::history::Summary::of(context).map(|summary| summary.gauges());
+    let history = crate::history::Summary::of(context).map(|summary| summary.gauges());
     let presence = Presence::of(context);
     context.client.read(|state| Gauges {
         jobs: job_counts(state),

@@ -1,0 +1,6 @@
+//! What the routes that return lists share: pages and their cursors, the search by text, and CSV.
+
+pub mod csv;
+pub mod end_cursor;
+pub mod pagination;
+pub mod search;
