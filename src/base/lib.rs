@@ -17,5 +17,7 @@ pub mod tasks;
 pub mod telemetry;
 #[cfg(any(test, feature = "testing"))]
 pub mod test_http;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod text_input;
 pub mod wire;

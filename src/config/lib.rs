@@ -34,8 +34,6 @@ mod reputation;
 mod retention;
 mod rule;
 mod schema;
-#[cfg(any(test, feature = "testing"))]
-pub mod testing;
 mod traces;
 mod validate;
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use ciro_config::testing::{cell, hold, made_by, wrap};
+use ciro_base::testing::{cell, hold, made_by, wrap};
 use ciro_submission::combinations::{RULES, Relation};
 use ciro_worker::config::args::Args as Worker;
 use clap::{Arg, ArgAction, Command, CommandFactory};

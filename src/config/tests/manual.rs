@@ -3,9 +3,10 @@
 
 use std::fmt::Write as _;
 
+use ciro_base::testing::{cell, hold, made_by, wrap};
+
 use super::key::{Key, Kind};
 use super::schema::{SECTIONS, keys};
-use super::testing::{cell, hold, made_by, wrap};
 use super::{Environment, generate};
 
 const INTRODUCTION: &str = "\

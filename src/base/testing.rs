@@ -1,4 +1,4 @@
-//! Helpers for the tests that generate pages of the manual, here and for the command line.
+//! Helpers for the tests that generate pages of the manual.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed expectation is the message of a test")]
 
 use std::path::Path;
