@@ -1,7 +1,7 @@
 //! Alarms about external systems, such as Kafka and the chain.
 //!
 //! A [`SystemAlarm`] follows from what a node knows of a system; operators see it in the API and in the metrics. An
-//! [`Alarm`] is raised by a leader duty that can not do its work. It ends with the duty, so a node that no longer leads
+//! [`Alarm`] is raised by a leader duty that cannot do its work. It ends with the duty, so a node that no longer leads
 //! has none. The system alarm `duty` shows the alarms of all duties.
 
 use std::borrow::Cow;
@@ -28,7 +28,8 @@ pub type Check<S> = fn(&S) -> Option<String>;
 pub trait Monitored: Sized + 'static {
     /// Name of the alarms' schema in the API.
     const SCHEMA: &'static str;
-    /// The codes of all alarms, which are stable, and the check that raises each.
+    /// The codes of all alarms, which are stable, and the check that raises each. The comment above an entry is its
+    /// text in `docs/reference/alarms.md`.
     const ALARMS: &'static [(&'static str, Check<Self>)];
 
     /// The alarms of this node's duties.
@@ -95,7 +96,7 @@ pub fn gauges<S: Monitored>(system: &S) -> BTreeMap<&'static str, bool> {
 pub(super) fn metric(name: &'static str, alarms: &BTreeMap<&'static str, bool>) -> Metric {
     let value = |raised: bool| Value::Gauge(as_f64(u64::from(raised)));
     let samples = alarms.iter().map(|(code, raised)| (vec![("alarm", (*code).to_owned())], value(*raised)));
-    let help = "1 while the alarm is raised; see docs/operations/monitoring.md";
+    let help = "1 while the alarm is raised; see docs/reference/alarms.md";
     Metric::new(name, Unit::None, help, samples.collect())
 }
 
@@ -105,7 +106,7 @@ pub(super) fn metric(name: &'static str, alarms: &BTreeMap<&'static str, bool>) 
 pub enum AlarmKind {
     /// Jobs are not read from Kafka.
     Intake,
-    /// Kafka has records of another cluster under this cluster's name.
+    /// Another cluster publishes to Kafka under this cluster's name, so nothing is published.
     ForeignRecords,
     /// Another Kafka cluster answers than the recorded one.
     OtherCluster,
@@ -123,23 +124,25 @@ pub enum AlarmKind {
     NoRoom,
     /// Requests to the chain fail.
     RequestsFail,
+    /// The account has too little of the fee token.
     BalanceLow,
-    /// Escrow can not be paid.
+    /// The account cannot pay an escrow.
     EscrowLow,
     /// A transaction costs more than `max_fee`.
     FeeTooHigh,
+    /// `max_spend_per_hour` is used up.
     SpendLimit,
-    /// A transaction is refused for an unexpected reason.
+    /// A transaction is refused for an unexpected reason, or the payment token is paused.
     TransactionRefused,
-    /// A transaction is not included in a block, whatever it pays.
+    /// A transaction gets into no block, although its fee was raised.
     TransactionLate,
-    /// The vault cannot be used, or refuses charges or payouts.
+    /// The vault cannot be used or names another coordinator, or it refuses a charge or a payout.
     Vault,
     /// There is no room for more parked stages.
     ParkedFull,
     /// Events were dropped before they were delivered.
     EventsLost,
-    /// Kafka accepts some records in no form.
+    /// Kafka refuses some records in every form.
     RecordsLeftOut,
     /// Many events are not delivered yet.
     Undelivered,
@@ -150,7 +153,8 @@ pub enum AlarmKind {
 /// An alarm that a duty of this node has raised.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub struct DutyAlarm {
-    /// `ingest`, `publish`, `settle` or `follow`.
+    /// `ingest` reads jobs from Kafka, `publish` writes events to Kafka, `settle` sends transactions, `follow` reads
+    /// the contract's events, and `vault` reads the vault.
     pub duty: &'static str,
     pub code: AlarmKind,
     /// What is wrong, and what to do.

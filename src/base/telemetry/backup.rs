@@ -6,12 +6,7 @@ use super::metric::{Metric, Unit, Value};
 pub(super) fn metrics(backup: &Backup) -> Vec<Metric> {
     let one = |name, unit, help, value| Metric::one(name, unit, help, value);
     let mut metrics = vec![
-        one(
-            "ciro_backups_taken",
-            Unit::None,
-            "Scheduled backups taken since start",
-            Value::Counter(backup.taken as f64),
-        ),
+        one("ciro_backups_taken", Unit::None, "Scheduled backups taken", Value::Counter(backup.taken as f64)),
         one("ciro_backups_failed", Unit::None, "Scheduled backups that failed", Value::Counter(backup.failed as f64)),
         one(
             "ciro_backup_failing",

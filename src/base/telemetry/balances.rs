@@ -6,7 +6,7 @@ use ciro_domain::money::ledger::Balance;
 use super::metric::{Metric, Unit, Value};
 
 #[derive(Clone, Debug, Default)]
-pub struct Gauges(Vec<(String, Balance)>);
+pub struct Gauges(pub(super) Vec<(String, Balance)>);
 
 impl Gauges {
     pub fn of(state: &State) -> Self {
@@ -29,9 +29,9 @@ pub(super) fn metrics(gauges: &Gauges) -> Vec<Metric> {
             "What a client has for further prepaid jobs, in the token's smallest unit",
             |it| Value::Gauge(it.available.0 as f64),
         ),
-        by_client("ciro_balance_reserved", "What its running jobs, held results and checks have reserved", |it| {
+        by_client("ciro_balance_reserved", "What a client's jobs, held results and checks have reserved", |it| {
             Value::Gauge(it.reserved.0 as f64)
         }),
-        by_client("ciro_balance_spent", "What its prepaid jobs have paid", |it| Value::Counter(it.spent.0 as f64)),
+        by_client("ciro_balance_spent", "What a client's balance has paid", |it| Value::Counter(it.spent.0 as f64)),
     ]
 }

@@ -9,7 +9,7 @@ pub(super) fn metrics(chain: &Chain) -> Vec<Metric> {
     let gauge = |name, help, value| Metric::one(name, Unit::None, help, Value::Gauge(value));
     let counter = |name, help, value| Metric::one(name, Unit::None, help, Value::Counter(value));
     let mut metrics = vec![
-        by_label("ciro_chain_transactions", "Transactions of the cluster by outcome", "outcome", &chain.outcomes),
+        by_label("ciro_chain_transactions", "Transactions: succeeded, reverted, abandoned", "outcome", &chain.outcomes),
         by_label("ciro_chain_reverts", "Reverted transactions by the contract's error", "reason", &chain.reverts),
         counter("ciro_chain_calls", "Calls of transactions that succeeded", as_f64(chain.calls)),
         counter("ciro_chain_fee_fri", "Fees paid, in the fee token's smallest unit", wide(chain.fees)),
@@ -30,7 +30,7 @@ pub(super) fn metrics(chain: &Chain) -> Vec<Metric> {
         [
             gauge("ciro_vault_unspent", "What the deposits hold beyond all spending", wide(vault.unspent.0)),
             gauge("ciro_vault_owed", "What the vault owes to workers and the operator", wide(vault.owed.0)),
-            gauge("ciro_vault_missing", "The part of that which the deposits cannot pay", wide(vault.missing.0)),
+            gauge("ciro_vault_missing", "What the vault owes but cannot pay", wide(vault.missing.0)),
         ]
     }));
     let connected = chain.connected.map(|connected| as_f64(u64::from(connected)));

@@ -35,10 +35,10 @@ pub(super) fn metrics(gauges: &Gauges) -> [Metric; 7] {
         one("ciro_checks", "Completed checks of the lots that have ended", Value::Counter(totals.checks as f64)),
         one(
             "ciro_checks_cost",
-            "Price of these checks, in the token's smallest unit",
+            "Price of the checks of ended lots, in the token's smallest unit",
             Value::Counter(totals.cost.0 as f64),
         ),
-        by_outcome("ciro_lots", "Lots that have ended, by outcome", totals, |count| count.lots),
+        by_outcome("ciro_lots", "Ended lots: passed, rejected or unchecked", totals, |count| count.lots),
         by_outcome("ciro_lot_results", "Results in the lots that have ended, by outcome", totals, |count| {
             count.results
         }),

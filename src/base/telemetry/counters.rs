@@ -69,21 +69,13 @@ impl Counters {
             Metric::one(name, Unit::Seconds, help, Value::Histogram(Box::new(histogram.read())))
         };
         let mut metrics = vec![
-            timed("ciro_raft_commit", "Time from proposing a log record to applying it", &self.commit),
-            timed("ciro_raft_apply", "Time to apply one log record", &self.apply),
+            timed("ciro_raft_commit", "Time from proposing a log entry to applying it", &self.commit),
+            timed("ciro_raft_apply", "Time to apply one log entry", &self.apply),
             timed("ciro_auction", "Time from announcing jobs to assigning them", &self.auction),
             timed("ciro_award", "Time from the first announcement of a job to the commit of its award", &self.award),
             timed("ciro_kafka_publish", "Time from an event to its acknowledgement by Kafka, by batch", &self.publish),
-            timed(
-                "ciro_kafka_intake_batch",
-                "Time from proposing a batch of Kafka records to its commit",
-                &self.intake,
-            ),
-            timed(
-                "ciro_chain_settle",
-                "Time from an event to the inclusion of its transaction in a block, by stage",
-                &self.settle,
-            ),
+            timed("ciro_kafka_intake_batch", "Time to commit a batch of Kafka records", &self.intake),
+            timed("ciro_chain_settle", "On the leader: time from an event to the block that settles it", &self.settle),
             timed("ciro_callback", "Time from the end of a job to the delivery of its callback", &self.callback),
             timed("ciro_history_batch", "Time to write a batch of finished jobs to the database", &self.history),
         ];
@@ -92,7 +84,7 @@ impl Counters {
         metrics.extend(self.http_metrics());
         metrics.extend(labelled(
             "ciro_market_pause",
-            "Time between two runs of the leader's loops that announce jobs and send assignments",
+            "Pauses of the leader between two rounds, such as for no_job, no_room (workers are full) or no_match",
             "reason",
             &self.pauses,
         ));
@@ -144,27 +136,27 @@ fn counter(count: u64) -> Value {
 
 fn help_of(name: &str) -> &'static str {
     match name {
-        "ciro_raft_commands_applied" => "Commands that this node applied",
-        "ciro_raft_leadership_given_away" => "Number of times that this node handed over leadership",
+        "ciro_raft_commands_applied" => "Commands that this node applied; one log entry can hold many",
+        "ciro_raft_leadership_given_away" => "Automatic hand-overs of leadership by this node",
         "ciro_auction_jobs" => "Jobs announced, counted when the auction ends",
         "ciro_auction_bids" => "Bids received, counted when the auction ends",
         "ciro_auction_awards" => "Jobs awarded",
-        "ciro_auction_ignored" => "Invalid or late answers to announcements",
-        "ciro_workers_refused" => "Refused registrations and reports of workers",
-        "ciro_assignments" => "Assignments sent to workers",
-        "ciro_leases" => "Leases by outcome",
+        "ciro_auction_ignored" => "Bids that did not count: late, other_term, unasked or never_announced",
+        "ciro_workers_refused" => "Refused registrations and reports of workers, by error code",
+        "ciro_assignments" => "Assignments sent to workers: accepted, declined or unreachable",
+        "ciro_leases" => "Leases that were renewed or expired",
         "ciro_kafka_published" => "Records that Kafka acknowledged, including repeated ones",
-        "ciro_kafka_batches" => "Batches of records sent to Kafka",
-        "ciro_kafka_transactions" => "Kafka transactions with exactly_once delivery",
+        "ciro_kafka_batches" => "Batches of records sent to Kafka: ok, failed or fenced",
+        "ciro_kafka_transactions" => "Kafka transactions with exactly_once delivery: ok, failed or fenced",
         "ciro_kafka_intake_read" => "Records read from Kafka, including repeated reads",
-        "ciro_kafka_intake" => "Kafka records processed, by outcome",
-        "ciro_kafka_intake_paused" => "Number of times that reading from Kafka was paused",
-        "ciro_callbacks" => "Attempts to deliver callbacks by outcome, and callbacks dropped because too many waited",
-        "ciro_job_checkpoints" => "Saves of jobs that this node has handled, by outcome",
+        "ciro_kafka_intake" => "Kafka records processed: job, no_value (skipped), or the code of the dead letter",
+        "ciro_kafka_intake_paused" => "Pauses of reading from Kafka, such as for in_flight or storage_full",
+        "ciro_callbacks" => "On the leader: callbacks delivered, retried, given_up, or displaced to make room",
+        "ciro_job_checkpoints" => "Saves of jobs that this node has handled: stored or failed",
         "ciro_job_checkpoint_bytes" => "Bytes of checkpoints that workers have sent to this node",
         "ciro_graphite_dropped" => "Values that Graphite did not take within their interval",
         "ciro_history_rows" => "Rows of finished jobs that the database took, including repeated ones",
-        "ciro_spans" => "Spans of traces by outcome",
+        "ciro_spans" => "Spans of traces that were sent or dropped",
         "ciro_mesh_offences" => "Invalid messages, refused requests and rate violations of peers",
         _ => "Events counted",
     }

@@ -24,7 +24,7 @@ pub(super) fn metrics(files: &Gauges) -> impl Iterator<Item = Metric> {
     let Removals { expired, evicted, requested } = files.removals;
     let by_reason = [("expired", expired), ("evicted", evicted), ("requested", requested)];
     let samples = by_reason.map(|(reason, count)| (vec![("reason", reason.to_owned())], Value::Counter(count as f64)));
-    let help = "Files that the cluster has removed, by reason";
+    let help = "Files that the cluster has removed: expired, evicted or requested";
     gauges(files).into_iter().chain([Metric::new("ciro_files_removed", Unit::None, help, samples.into())])
 }
 
@@ -52,7 +52,7 @@ fn gauges(files: &Gauges) -> [Metric; 11] {
         (
             "ciro_files_outputs_waiting",
             Unit::None,
-            "Outputs of settled jobs that wait for room",
+            "On the leader: outputs of paid jobs that wait for room",
             files.outputs_without_room,
         ),
         (

@@ -40,10 +40,10 @@ pub(super) fn metrics(Gauges { workers, clients }: &Gauges) -> [Metric; 4] {
     let held = |load: GpuLoad| Some(f64::from(load.held));
     let ratio = |load: GpuLoad| Some(f64::from(load.percent()?) / 100.0);
     [
-        of_each("ciro_worker_gpus_held", "GPUs that jobs hold, by worker", workers, held),
-        of_each("ciro_worker_gpus_busy_ratio", "How busy these GPUs are, from 0 to 1", workers, ratio),
-        of_each("ciro_client_gpus_held", "GPUs that jobs hold, by client", clients, held),
-        of_each("ciro_client_gpus_busy_ratio", "How busy these GPUs are, from 0 to 1", clients, ratio),
+        of_each("ciro_worker_gpus_held", "GPUs that jobs hold, for at most 1000 workers", workers, held),
+        of_each("ciro_worker_gpus_busy_ratio", "Load of the held GPUs of a worker, from 0 to 1", workers, ratio),
+        of_each("ciro_client_gpus_held", "GPUs that jobs hold, for at most 1000 clients", clients, held),
+        of_each("ciro_client_gpus_busy_ratio", "Load of the GPUs that a client holds, from 0 to 1", clients, ratio),
     ]
 }
 

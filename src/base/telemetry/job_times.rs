@@ -36,7 +36,11 @@ impl JobTimes {
         };
         [
             metric(0, "ciro_job_wait", "On the leader: time from a job's submission to its first award"),
-            metric(1, "ciro_job_run", "On the leader: time from a job's last award to its end"),
+            metric(
+                1,
+                "ciro_job_run",
+                "On the leader: time from a job's last award to its end. Types beyond 50 are other",
+            ),
         ]
     }
 }

@@ -46,7 +46,12 @@ fn replicated(g: &Gauges) -> Vec<Metric> {
         Metric::new("ciro_jobs", Unit::None, "Jobs by state", by_state(&g.jobs)),
         Metric::new("ciro_workers", Unit::None, "Workers by state", by_state(&g.workers)),
         Metric::one("ciro_jobs_submitted", Unit::None, "Jobs accepted by the cluster since it was created", submitted),
-        Metric::new("ciro_jobs_ended", Unit::None, "Ends of jobs since the cluster was created", ended.collect()),
+        Metric::new(
+            "ciro_jobs_ended",
+            Unit::None,
+            "Jobs that ended as completed, failed or cancelled",
+            ended.collect(),
+        ),
         gauge("ciro_job_unmatched", Unit::Seconds, "Wait of the oldest job that no worker fits", g.unmatched_secs),
         gauge("ciro_journal_seq", Unit::None, "Number of the newest event in the journal", g.journal_seq),
         gauge("ciro_callbacks_waiting", Unit::None, "Callbacks that wait for delivery", g.callbacks_waiting),
@@ -54,15 +59,10 @@ fn replicated(g: &Gauges) -> Vec<Metric> {
         gauge("ciro_pipes", Unit::None, "Open SSH connections into jobs through this node", g.pipes),
         gauge("ciro_raft_term", Unit::None, "Current Raft term", g.term),
         gauge("ciro_raft_is_leader", Unit::None, "1 on the leader", u64::from(g.leader)),
-        gauge("ciro_raft_voters_dead", Unit::None, "Dead voters: not seen by this node for a long time", g.voters_dead),
+        gauge("ciro_raft_voters_dead", Unit::None, "Voters that this node has not seen for 5 s or more", g.voters_dead),
         gauge("ciro_raft_states_differ", Unit::None, differ, u64::from(g.states_differ)),
         gauge("ciro_raft_applied_index", Unit::None, "Newest log index that this node has applied", g.applied),
-        gauge(
-            "ciro_raft_committed_index",
-            Unit::None,
-            "Newest log index that this node knows to be committed",
-            g.committed,
-        ),
+        gauge("ciro_raft_committed_index", Unit::None, "Newest log index known to be committed", g.committed),
     ]
 }
 
@@ -93,15 +93,10 @@ fn local(g: &Gauges) -> Vec<Metric> {
         gauge("ciro_peers_connected", Unit::None, "Peers connected to this node", g.peers_connected),
         gauge("ciro_storage_used", Unit::Bytes, "Disk space used by the store", g.storage_used_bytes),
         gauge("ciro_storage_free", Unit::Bytes, "Free disk space for the store", g.storage_free_bytes),
-        Metric::new("ciro_storage_sync", Unit::Seconds, "Duration of recent disk syncs", syncs),
+        Metric::new("ciro_storage_sync", Unit::Seconds, "Duration of recent disk syncs, p50 and p99", syncs),
         Metric::new("ciro_storage_syncs", Unit::None, "Disk syncs of the store", count),
         gauge("ciro_uptime", Unit::Seconds, "Time since this node started", g.uptime_secs),
-        gauge(
-            "ciro_tls_expires_timestamp",
-            Unit::Seconds,
-            "When the certificate of the API expires",
-            g.tls_expires_secs,
-        ),
+        gauge("ciro_tls_expires_timestamp", Unit::Seconds, "When the API's certificate expires", g.tls_expires_secs),
     ];
     if let Some(secs) = g.token_expires_secs {
         let help = "When the next token expires that was made for more than 30 days";
@@ -131,18 +126,8 @@ fn retained(r: &Retained) -> Vec<Metric> {
         Metric::one("ciro_finished_jobs_removed", Unit::None, "Finished jobs deleted by retention", removed),
         gauge("ciro_archive_segments", Unit::None, "Segments of the archive", r.segments),
         gauge("ciro_archive", Unit::Bytes, "Size of the archive", r.bytes),
-        gauge(
-            "ciro_archive_waiting",
-            Unit::None,
-            "Archive segments that this node has not written to disk yet",
-            r.waiting,
-        ),
-        gauge(
-            "ciro_archive_missing",
-            Unit::None,
-            "Archive segments that are missing or damaged on this node",
-            r.missing,
-        ),
+        gauge("ciro_archive_waiting", Unit::None, "Archive segments that this node has not written yet", r.waiting),
+        gauge("ciro_archive_missing", Unit::None, "Archive segments missing or damaged on this node", r.missing),
     ]
 }
 
@@ -152,8 +137,8 @@ fn stops() -> Vec<Metric> {
     let slowest = [("written", true), ("none", false)].map(|(checkpoint, beside)| {
         (vec![("checkpoint", checkpoint.to_owned())], secs(&APPLY_MAX[usize::from(beside)]))
     });
-    let help = "Longest time to apply a log record since the start, with and without a checkpoint in progress";
-    let pause = "Longest pause to take a consistent view of the state for a checkpoint";
+    let help = "Longest time to apply a log entry, while a snapshot was written and otherwise (none)";
+    let pause = "Longest pause to take a consistent view of the state for a snapshot";
     vec![
         Metric::new("ciro_raft_apply_max", Unit::Seconds, help, slowest.into()),
         Metric::one("ciro_checkpoint_pause_max", Unit::Seconds, pause, secs(&FROZEN_MAX)),
