@@ -69,7 +69,7 @@ pub fn routes() -> Vec<Route> {
             Right::Operate,
             Method::DELETE,
             "/workers/{id}",
-            "Unregister a worker; its jobs are offered to others",
+            "Unregister a worker; its jobs go to others, a ban stays",
             unregister,
         )
         .answers_raw(

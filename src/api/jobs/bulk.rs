@@ -47,8 +47,8 @@ pub(super) fn routes() -> Vec<Route> {
             .problems(&[Code::MayNotSpend])
     };
     vec![
-        route("/jobs/cancel", "Cancel the unfinished jobs that are named or match a filter", Change::Cancel),
-        route("/jobs/retry", "Retry the failed jobs that are named or match a filter", Change::Retry),
+        route("/jobs/cancel", "Cancel up to 1000 jobs that are named or match a filter", Change::Cancel),
+        route("/jobs/retry", "Retry up to 1000 failed jobs, by their ids or a filter", Change::Retry),
     ]
 }
 

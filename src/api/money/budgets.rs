@@ -24,7 +24,7 @@ pub fn routes() -> Vec<Route> {
             .answers::<BalanceBody>(200, "The balance")
             .write()
             .problems(&[Code::AccessListFull]),
-        Route::post(Need::AlwaysAdmin, "/balances/unbind", "Let it pay only for prepaid tokens again", unbind)
+        Route::post(Need::AlwaysAdmin, "/balances/unbind", "Let a balance pay only for prepaid tokens", unbind)
             .takes::<Unbind>(true, BODY_MAX)
             .answers::<BalanceBody>(200, "The balance")
             .write(),

@@ -18,7 +18,7 @@ use crate::{Api, respond};
 
 pub fn route() -> Route {
     let about_admins = "true: also if one of the tokens has the right admin.";
-    Route::delete(Need::AlwaysAdmin, "/invitations/{name}", "Revoke a person's invitations and tokens", remove)
+    Route::delete(Need::AlwaysAdmin, "/invitations/{name}", "Revoke a person's invitations, tokens and workers", remove)
         .param(Param::new("admins", Kind::Choice(vec!["true", "false"]), about_admins))
         .answers_raw(
             204,
