@@ -212,7 +212,7 @@ groups:
         annotations:
           summary: '{{ $value }} callbacks wait'
           description: Their receivers do not accept them. The leader's log names the receivers.
-          runbook_url: docs/operations/monitoring.md#callbacks
+          runbook_url: docs/reference/errors.md#callbacks
 
       - alert: CiroAlarm
         expr: job_alarm:ciro_kafka_alarm:max == 1
@@ -223,7 +223,7 @@ groups:
         annotations:
           summary: 'Kafka needs attention: {{ $labels.alarm }}'
           description: '`GET /kafka/status` says what is wrong and what to do.'
-          runbook_url: docs/operations/monitoring.md#kafka
+          runbook_url: docs/reference/alarms.md#kafka
 
       - alert: CiroAlarm
         expr: job_alarm:ciro_chain_alarm:max == 1
@@ -234,7 +234,7 @@ groups:
         annotations:
           summary: 'Settlement needs attention: {{ $labels.alarm }}'
           description: '`GET /blockchain/status` says what is wrong and what to do.'
-          runbook_url: docs/operations/monitoring.md#settlement
+          runbook_url: docs/reference/alarms.md#settlement
 
       - alert: CiroAlarm
         expr: job_alarm:ciro_history_alarm:max == 1
@@ -245,7 +245,7 @@ groups:
         annotations:
           summary: 'The history of jobs needs attention: {{ $labels.alarm }}'
           description: '`ciro-coordinator history status` on the leader says what is wrong and what to do.'
-          runbook_url: docs/operations/monitoring.md#history
+          runbook_url: docs/reference/alarms.md#history
 
       - alert: CiroHistoryLate
         expr: min by (job) (ciro_history_lag_seconds) > 300

@@ -40,6 +40,8 @@ mod request;
 mod respond;
 mod route;
 mod server;
+#[cfg(test)]
+mod tests;
 mod ui;
 mod workers;
 

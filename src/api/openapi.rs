@@ -16,7 +16,7 @@ use super::route::{Answer, Route};
 use super::{Api, Limits, json_format, respond};
 use crate::access::Need;
 
-mod fields;
+pub mod fields;
 mod html;
 mod page;
 mod security;
@@ -427,20 +427,6 @@ mod tests {
             let (method, path) = route.trim().split_once(' ').unwrap();
             let operation = &document["paths"][path][method.to_ascii_lowercase()];
             assert!(operation.is_object(), "{route}");
-        }
-    }
-
-    #[test]
-    fn the_manual_lists_every_route_with_its_right() {
-        let page = include_str!("../../docs/reference/http.md");
-        for route in crate::routes(&Limits::default()) {
-            let (method, path) = (route.method.as_str(), route.path);
-            let (full, short) = (format!("`{method} {path}`"), format!("`{path}`"));
-            // If several routes share a line, it starts with the method of the first.
-            let names = |line: &&str| line.contains(&full) || (method == "GET" && line.contains(&short));
-            let line = page.lines().filter(|line| line.starts_with("| `")).find(names);
-            let right = line.and_then(|line| line.split(" | ").nth(1));
-            assert_eq!(right, Some(route.need.as_str()), "{method} {path} in docs/reference/http.md");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! All errors of the API, as RFC 9457 problem documents.
 //!
 //! Every problem has a stable [`Code`]. Its title, status and usual hint follow from the code, its detail from the
-//! request. `docs/reference/errors.md` and `/docs` of every node list all codes; a test checks the former.
+//! request. `docs/reference/errors.md` and `/docs` of every node are generated from the codes.
 
 mod codes;
 
@@ -267,18 +267,6 @@ mod tests {
     use ciro_submission::Submission;
 
     use super::*;
-
-    #[test]
-    fn every_code_is_documented_once() {
-        let page = include_str!("../../docs/reference/errors.md");
-        let (_, problems) = page.split_once("## HTTP API").unwrap();
-        let problems = problems.split("\n## ").next().unwrap();
-        for code in Code::ALL {
-            let line = format!("\n| `{}` | {} |", code.as_str(), code.status());
-            assert_eq!(problems.matches(&line).count(), 1, "{line} in docs/reference/errors.md");
-        }
-        assert_eq!(problems.matches("\n| `").count(), Code::ALL.len(), "a code in the manual does not exist");
-    }
 
     #[test]
     fn errors_of_consensus_keep_their_meaning() {

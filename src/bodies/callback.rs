@@ -21,8 +21,15 @@ pub struct CallbackBody {
     /// Number of tries by the leader that delivered the callback or gave it up. While the callback waits: tries by the
     /// current leader so far, but only in GET /jobs/{id} without `wait`, and null if the leader does not answer in time.
     pub tries: Option<u32>,
-    /// Why the callback was given up or, where `tries` is known, why it still waits: http_STATUS (also for a redirect,
-    /// which is not followed), timeout, unreachable, forbidden_address, invalid_url or too_many_waiting.
+    /// Why the callback was given up or, where `tries` is known, why it still waits:
+    ///
+    /// * `http_STATUS`: the receiver answered with this status, which is not 2xx. Redirects are not followed. After
+    ///   410, the callback is given up at once.
+    /// * `timeout`: the receiver did not answer in time.
+    /// * `unreachable`: there was no connection.
+    /// * `forbidden_address`: the address is not public, and `callbacks.allow_private` is off.
+    /// * `invalid_url`: the URL cannot be used.
+    /// * `too_many_waiting`: the callback was dropped to make room for newer ones.
     pub error: Option<String>,
 }
 

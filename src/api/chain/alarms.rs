@@ -1,7 +1,7 @@
 //! The alarms about the chain, each with its cause and what an operator should do.
 //!
 //! `duty` is shown on the leader alone; every other alarm is shown on all nodes that can see its cause.
-//! The codes are labels in `/metrics`, and `docs/operations/monitoring.md` has a line for each (a test checks that).
+//! The codes are labels in `/metrics`, and `docs/reference/alarms.md` is generated from their table.
 
 use ciro_base::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
 use ciro_chain::State;
@@ -28,21 +28,49 @@ impl Summary {
 impl Monitored for Summary {
     const SCHEMA: &'static str = "ChainAlarm";
     const ALARMS: &'static [(&'static str, Check<Self>)] = &[
+        // No endpoint can be used. Either none answers, or they have another chain, an old version, or a wrong path or
+        // key. The node tries again every few seconds.
         ("down", down),
+        // The newest block of an endpoint is older than `blockchain.max_block_age_secs`. Upgrade or restart its
+        // Starknet node, and check this machine's clock.
         ("endpoint_lags", endpoint_lags),
+        // Nothing can be settled, because the contract is paused or of another generation, the account is not its
+        // coordinator, or the account's key does not fit. The text says which.
         ("paused", paused),
+        // The configuration names another contract, account or chain than the recorded one. Correct it, or accept the
+        // change with `blockchain reset --yes`.
         ("other_chain", other_chain),
+        // The account has less of the fee token than `max_fee`. Cheaper transactions are still sent. Fund the account.
         ("balance_low", balance_low),
+        // The account has too little of the payment token for escrows, or the contract may not take it. Fund the
+        // account, or approve more. With a vault, this is raised only while such a job waits.
         ("escrow_low", escrow_low),
+        // `max_spend_per_hour` is used up. Wait for the next hour, or raise it.
         ("spend_limit", spend_limit),
+        // The leader cannot settle, or cannot read events. The text says why.
         ("duty", duty),
+        // Some stages cannot be settled. `blockchain dlq list` shows their codes.
         ("parked", parked),
+        // 8 000 stages are parked, and beyond 10 000 the oldest are dropped. Find their common cause, then retry or
+        // drop them.
         ("parked_near_bound", parked_near_bound),
+        // The events that are kept for settlement, even while it is disabled, are near the limit at which new jobs are
+        // refused. Find out why nothing is settled, or run `blockchain forget` if nothing should be.
         ("journal_near_bound", journal_near_bound),
+        // Events were dropped before they were settled. After the deadline of such a job, anybody may call `expire_job`
+        // to return its escrow.
         ("events_lost", events_lost),
+        // The configuration names another vault than the cluster uses. Correct it, or change the vault with `blockchain
+        // reset`.
         ("other_vault", vault::other_vault),
+        // No prepaid job is awarded, because the vault is being changed, or could not be read or charged. The text and
+        // the leader's alarms say why.
         ("vault_standstill", vault::standstill),
+        // Workers are owed more than the deposits can pay. Make a deposit for the clients that the text names. If it
+        // names none, the key may be stolen.
         ("vault_shortfall", vault::shortfall),
+        // A charge or a payout of the vault has waited for 15 minutes. The leader's alarm `duty` says why. If the token
+        // refuses an address forever, run `blockchain write-off`.
         ("payouts_stuck", vault::stuck),
     ];
 

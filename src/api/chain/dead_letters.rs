@@ -67,7 +67,21 @@ pub struct ParkedBody {
     pub job_id: String,
     #[schema(pattern = "^(register|assign|settle|refund)$")]
     pub stage: &'static str,
-    /// A stable code for the reason why the stage cannot be settled.
+    /// A stable code for the reason why the stage cannot be settled:
+    ///
+    /// * `limit_too_low`: it takes more than its client's charge limit in the contract. Retry it when the client has
+    ///   raised the limit.
+    /// * `no_payout_address`: its worker has no known account on Starknet. It continues when the worker names one.
+    /// * `escrow_low`: it needs more escrow than the account has or the contract may take. It continues when there is
+    ///   enough.
+    /// * `payout_refused`: the payment token would not pay its escrow out again. Keep `max_escrow` below what the token
+    ///   transfers at once.
+    /// * `no_max_price`: it has no amount to put into escrow.
+    /// * `behind`: it waits for a parked stage of the same job.
+    /// * `keeps_reverting`: it reverted repeatedly, also when it was sent alone, and no estimate shows why.
+    /// * `job_ended`, `reopened`: the contract or the job has moved on, so nothing is left to settle.
+    ///
+    /// Any other code is the contract's error in lower case, such as `spec_mismatch` or `payment_too_low`.
     pub code: String,
     /// The reason as text.
     pub reason: String,

@@ -413,11 +413,7 @@ fn each_alarm_is_raised_by_its_cause_alone() {
 }
 
 #[test]
-fn every_alarm_is_documented_and_a_label() {
-    let (_, chain) = include_str!("../../../docs/operations/monitoring.md").split_once("### Settlement").unwrap();
-    for (code, _) in <Summary as ciro_base::telemetry::alarms::Monitored>::ALARMS {
-        assert!(chain.contains(&format!("\n| `{code}` |")), "{code} in docs/operations/monitoring.md");
-    }
+fn the_gauges_have_the_alarms_and_the_transactions() {
     let gauges = summary(Some(own()), &state()).gauges();
     assert_eq!(gauges.alarms.values().filter(|raised| **raised).count(), 1);
     assert_eq!((gauges.balance, gauges.fees, gauges.waiting), (Some(70_000.0), 200, 1));

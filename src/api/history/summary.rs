@@ -98,15 +98,29 @@ impl Summary {
 impl Monitored for Summary {
     const SCHEMA: &'static str = "HistoryAlarm";
     const ALARMS: &'static [(&'static str, Check<Self>)] = &[
+        // `database_url` or the file of CAs cannot be used. The text names the cause.
         ("misconfigured", |it| it.error(&[ErrorKind::Misconfigured]).map(ToString::to_string)),
+        // The database does not answer, or its certificate is not trusted. The node reconnects by itself.
         ("down", down),
+        // The database answers with an error, such as for a wrong password or a full disk. The text has its message.
         ("refused", refused),
+        // The schema belongs to another cluster, or to one that was restored from this one. Give each cluster its own
+        // `history.schema`, and stop a cluster that was replaced.
         ("other_cluster", |it| it.foreign.as_ref().map(ToString::to_string)),
+        // A newer version has changed the schema. Upgrade this node.
         ("schema_too_new", |it| it.error(&[ErrorKind::SchemaTooNew]).map(ToString::to_string)),
+        // A job that ended more than 5 minutes ago is not written. If the leader has no other alarm, it is catching up.
         ("late", late),
+        // Unwritten jobs take 80 % of `history.backlog_mb`. Bring the database back, or raise the limit.
         ("backlog_near_bound", backlog_near_bound),
+        // Jobs were removed unwritten. Raise `history.backlog_mb`, or free disk space. The alarm ends when the database
+        // has recorded the gap.
         ("jobs_lost", jobs_lost),
+        // Within the last hour, a row was refused and then written without its texts. Use a database in UTF8, and run
+        // `history rewind`.
         ("texts_left_out", texts_left_out),
+        // Counting, removing old days or granting rights fails, such as for a role in `history.readers` that does not
+        // exist. Only the leader raises it.
         ("maintenance_fails", maintenance_fails),
     ];
 
@@ -154,18 +168,4 @@ fn texts_left_out(summary: &Summary) -> Option<String> {
 fn maintenance_fails(summary: &Summary) -> Option<String> {
     let error = summary.view.duty.maintenance.as_ref().filter(|_| summary.view.duty.writing.is_none())?;
     Some(format!("counting, removing old days or granting rights to history.readers fails: {error}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_alarm_is_documented() {
-        let page = include_str!("../../../docs/operations/monitoring.md");
-        let section = page.split_once("\n### History\n").unwrap().1.split("\n#").next().unwrap();
-        for (code, _) in Summary::ALARMS {
-            assert!(section.contains(&format!("\n| `{code}` |")), "{code} in docs/operations/monitoring.md");
-        }
-    }
 }

@@ -1,7 +1,7 @@
 //! The alarms about Kafka, each with its cause and what an operator should do.
 //!
 //! `duty` is shown on the leader alone; every other alarm is shown on all nodes that can see its cause.
-//! The codes are labels in `/metrics`, and `docs/operations/monitoring.md` has a line for each (a test checks that).
+//! The codes are labels in `/metrics`, and `docs/reference/alarms.md` is generated from their table.
 
 use ciro_base::telemetry::alarms::{Check, DutyAlarm, Monitored, SystemAlarm, duty};
 use ciro_domain::basics::plural::counted_as;
@@ -25,16 +25,33 @@ impl Summary {
 impl Monitored for Summary {
     const SCHEMA: &'static str = "KafkaAlarm";
     const ALARMS: &'static [(&'static str, Check<Self>)] = &[
+        // This node reaches no broker. Check the brokers and the network. The node reconnects by itself.
         ("down", down),
+        // A broker answers with an error. Check permissions, credentials and settings. For `no leader for
+        // TOPIC/PARTITION`, bring the brokers of that partition back; the other partitions are still read.
         ("refused", refused),
+        // A topic does not exist. Create it, or set `kafka.create_topics`.
         ("topic_missing", topic_missing),
+        // Another Kafka cluster answers at the same address, such as a restarted `dev-broker`. Correct
+        // `kafka.bootstrap_servers`, or accept the cluster with `kafka reset CLUSTER`.
         ("other_cluster", other_cluster),
+        // Retention deleted records before they were read, and their partition waits. Run `kafka seek TOPIC PARTITION
+        // OFFSET` with the oldest existing offset, and find out what the records were.
         ("records_gone", records_gone),
+        // A partition did not have the next offset, because the topic was created again or lost records. It waits until
+        // you set an offset with `kafka seek`.
         ("out_of_range", out_of_range),
+        // The leader cannot read or publish. The text says why.
         ("duty", duty),
+        // Events are unpublished for more than a minute. If the leader has no alarm `duty`, it is catching up.
         ("undelivered", undelivered),
+        // The events that are kept for Kafka, even while it is disabled, are near the limit at which new jobs are
+        // refused. Find out why nothing is published, or run `kafka forget` if Kafka is no longer used.
         ("journal_near_bound", journal_near_bound),
+        // Events were dropped before they were published. Read these jobs from the API. The alarm ends when Kafka has
+        // caught up.
         ("events_lost", events_lost),
+        // The queue of dead letters is 80 % full. Replay or drop letters, which `kafka dlq list` shows.
         ("dead_letters_near_bound", dead_letters_near_bound),
     ];
 

@@ -125,7 +125,21 @@ pub struct DeadLetter {
     pub topic: String,
     pub partition: u32,
     pub offset: u64,
-    /// A stable code for the reason why the record could not become a job.
+    /// A stable code for the reason why the record could not become a job:
+    ///
+    /// * `empty`: its value has 0 bytes.
+    /// * `undecodable`: it does not match its content type. The message says what it seems to be, such as gzip.
+    /// * `unknown_content_type`, `unknown_version`: this node does not know its format or the version of its schema.
+    /// * `too_large`: it exceeds `api.max_payload_bytes`, 256 headers, or the size of a log entry.
+    /// * `invalid_field`, `missing_field`, `unknown_field`, `not_available`, `invalid_header`: `POST /jobs` would
+    ///   refuse it too.
+    /// * `may_not_spend`, `not_your_account`: tokens are required, and jobs from Kafka may not spend this money.
+    /// * `unknown_parent`: it waits for an unknown job, which may be in a partition that was not read yet. It can be
+    ///   replayed.
+    /// * `cannot_check`: it asks for a check that no trusted worker can run. It can be replayed.
+    /// * `expired`: it arrived after its deadline.
+    /// * `idempotency_conflict`: it has the identity of a job with another body. If that identity is the record's key,
+    ///   send a header `idempotency-key`.
     pub code: String,
     /// The reason as text.
     pub message: String,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_base::telemetry::alarms::{AlarmKind, Monitored as _, example};
+use ciro_base::telemetry::alarms::example;
 use ciro_domain::apply::Position;
 use ciro_domain::journal::Sink;
 use ciro_domain::journal::kafka::{DeadLetter, Header, Ingest, IntakeItem, Item, Partition};
@@ -11,7 +11,6 @@ use ciro_domain::testing::fixtures;
 use ciro_domain::{Command, LogEntry, State, Timestamp};
 use ciro_kafka::{Start, Topics};
 use serde_json::{Value, json};
-use utoipa::PartialSchema as _;
 
 use super::summary::{LocalView, Summary};
 use super::{admin, dead_letters, stats_of, status_of};
@@ -263,24 +262,6 @@ fn an_offset_that_was_not_there_is_an_alarm_on_every_node_until_somebody_seeks()
     assert_eq!(with(&state, 21), ["records_gone"]);
     apply(&mut state, vec![Command::SeekIntake { partition: partition(0), next: 20 }]);
     assert!(with(&state, 0).is_empty());
-}
-
-#[test]
-fn every_alarm_and_every_reason_of_a_letter_is_documented() {
-    let page = include_str!("../../../docs/operations/monitoring.md");
-    let (_, kafka) = page.split_once("### Kafka").unwrap();
-    for (code, _) in Summary::ALARMS {
-        assert!(kafka.contains(&format!("\n| `{code}` |")), "{code} in docs/operations/monitoring.md");
-    }
-    let (_, duties) = page.split_once("### Duties").unwrap();
-    for code in json!(AlarmKind::schema())["enum"].as_array().unwrap() {
-        assert!(duties.contains(&format!("`{}`", code.as_str().unwrap())), "{code} in docs/operations/monitoring.md");
-    }
-    let errors = include_str!("../../../docs/reference/errors.md");
-    let (_, letters) = errors.split_once("## Kafka dead letters").unwrap();
-    for code in ciro_submission::code::ALL {
-        assert!(letters.contains(&format!("`{code}`")), "{code} in docs/reference/errors.md");
-    }
 }
 
 #[test]

@@ -1,0 +1,3 @@
+//! Tests of the API as a whole.
+
+mod manual;
