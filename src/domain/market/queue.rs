@@ -26,8 +26,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
 use super::fair_queueing::{EVEN_AWARDS, Flow, Owner, start};
-use super::queue_key::{FIRST, Place, PriorityKey, QueueHead, QueueKey};
-use super::shares::order::{FairCursor, FairOrder};
+use super::queue_key::{Place, PriorityKey, QueueHead, QueueKey};
+use super::shares::order::{FairCursor, FairOrder, NextClaim};
 use crate::basics::ids::JobId;
 use crate::basics::time::Timestamp;
 use crate::jobs::job::{Job, JobSpec, Source};
@@ -111,7 +111,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
             let Some(example) = example else { continue };
             match example.spec.claim() {
                 Some(_) => serving.claims.open_class(class),
-                None => serving.open_head((class, 0, FIRST, 0)),
+                None => serving.open_head(QueueHead::before(class)),
             }
             serving.open_urgent((class, now, JobId([u8::MAX; 16])));
         }
@@ -179,8 +179,8 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
     }
 
     fn open_head(&mut self, after: QueueHead) {
-        if let Some((class, slice, turn, flow)) = self.state.index.next_head(after) {
-            self.places.push(Reverse((slice, turn, class, flow, Origin::Head)));
+        if let Some(QueueHead { class, slice, key, flow }) = self.state.index.next_head(after) {
+            self.places.push(Reverse((slice, key, class, flow, Origin::Head)));
         }
     }
 
@@ -236,7 +236,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
             let plain = self.first_plain();
             let claim = self.claims.peek(&mut self.looks).filter(|claim| self.is_before(*claim, plain));
             let job = match claim {
-                Some((next, _)) => {
+                Some(NextClaim { next, .. }) => {
                     self.claims.advance();
                     self.serve(next.job(), next.flow)
                 }
@@ -252,7 +252,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
 
     /// Whether the `next` job with a claim goes before the first job without one. It takes the `best` place of any job
     /// with a claim, but its flow gets no more than its share of the awards by that.
-    fn is_before(&self, (next, best): (Place, Place), plain: Option<(u64, PriorityKey)>) -> bool {
+    fn is_before(&self, NextClaim { next, best }: NextClaim, plain: Option<(u64, PriorityKey)>) -> bool {
         let slice = |place: Place| self.pass(place.flow) / EVEN_AWARDS;
         plain.is_none_or(|plain| (slice(best), best.key).min((slice(next), next.key)) < plain && slice(next) <= plain.0)
     }
@@ -274,14 +274,14 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
     fn pop_plain(&mut self) -> Option<HeapEntry> {
         let Reverse(entry @ (slice, turn, class, flow, origin)) = self.places.pop()?;
         if origin == Origin::Head {
-            self.open_head((class, slice, turn, flow));
+            self.open_head(QueueHead { class, slice, key: turn, flow });
         }
         Some(entry)
     }
 
     fn serve_plain(&mut self) -> Option<&'a Arc<Job>> {
         let (_, turn, class, flow, origin) = self.pop_plain()?;
-        let job = self.serve(turn.3, flow);
+        let job = self.serve(turn.job, flow);
         if origin != Origin::Late
             && let Some(next) = self.state.index.next_turn(flow, class, turn)
         {

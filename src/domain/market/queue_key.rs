@@ -9,12 +9,22 @@ use crate::workers::matching::{Class, class};
 /// Waiting time, in milliseconds, that is worth one priority.
 pub const AGE_MS: u64 = 60_000;
 
-/// Order among the jobs of a flow: level, deadline, arrival.
-pub(crate) type PriorityKey = (u64, Timestamp, u64, JobId);
+/// The order among the jobs of a flow. Earlier fields weigh more, and the lowest key goes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PriorityKey {
+    level: u64,
+    deadline: Timestamp,
+    pub(crate) submitted_index: u64,
+    pub(crate) job: JobId,
+}
 
-pub(crate) const FIRST: PriorityKey = (0, Timestamp(0), 0, JobId([0; 16]));
+const NO_DEADLINE: Timestamp = Timestamp(u64::MAX);
 
-pub(crate) const LAST: PriorityKey = (u64::MAX, Timestamp(u64::MAX), u64::MAX, JobId([u8::MAX; 16]));
+/// The keys of all jobs are between these two.
+pub(crate) const FIRST: PriorityKey =
+    PriorityKey { level: 0, deadline: Timestamp(0), submitted_index: 0, job: JobId([0; 16]) };
+pub(crate) const LAST: PriorityKey =
+    PriorityKey { level: u64::MAX, deadline: NO_DEADLINE, submitted_index: u64::MAX, job: JobId([u8::MAX; 16]) };
 
 pub(crate) fn priority_key(job: &Job) -> PriorityKey {
     let level = (job.queued_at.0 / AGE_MS).saturating_add(u64::from(10_u8.saturating_sub(job.spec.priority)));
@@ -22,7 +32,8 @@ pub(crate) fn priority_key(job: &Job) -> PriorityKey {
     let level = if job.spec.check_of().is_some() { 0 } else { level };
     // So does a job whose disconnected run keeps a part of its client's limit, which no other job can use meanwhile.
     let level = if job.run_to_replace().is_some() && job.spec.claim().is_some() { 0 } else { level };
-    (level, job.spec.deadline.unwrap_or(Timestamp(u64::MAX)), job.submitted_index, job.id)
+    let deadline = job.spec.deadline.unwrap_or(NO_DEADLINE);
+    PriorityKey { level, deadline, submitted_index: job.submitted_index, job: job.id }
 }
 
 /// The position of an open job in the queue.
@@ -46,7 +57,7 @@ pub(crate) struct Place {
 
 impl Place {
     pub(crate) fn job(&self) -> JobId {
-        self.key.3
+        self.key.job
     }
 }
 
@@ -62,9 +73,22 @@ impl QueueKey {
     }
 
     pub(crate) fn deadline(&self) -> Option<Timestamp> {
-        Some(self.priority_key.1).filter(|deadline| deadline.0 != u64::MAX)
+        Some(self.priority_key.deadline).filter(|deadline| *deadline != NO_DEADLINE)
     }
 }
 
-/// The first job of a flow in a class. The number is the flow's slice.
-pub(crate) type QueueHead = (Class, u64, PriorityKey, Flow);
+/// The first job of a flow in a class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct QueueHead {
+    pub(crate) class: Class,
+    pub(crate) slice: u64,
+    pub(crate) key: PriorityKey,
+    pub(crate) flow: Flow,
+}
+
+impl QueueHead {
+    /// A position before all heads of the class.
+    pub(crate) fn before(class: Class) -> Self {
+        Self { class, slice: 0, key: FIRST, flow: 0 }
+    }
+}

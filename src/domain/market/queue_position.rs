@@ -5,7 +5,7 @@
 //! exact if no other flow waits. Nothing here is stored or affects decisions.
 
 use super::fair_queueing::Flow;
-use super::queue_key::{FIRST, LAST, PriorityKey, QueueKey};
+use super::queue_key::{FIRST, LAST, PriorityKey, QueueHead, QueueKey};
 use crate::basics::cow_map::Set;
 use crate::basics::time::Timestamp;
 use crate::jobs::job::Job;
@@ -48,8 +48,8 @@ impl State {
 
     /// The first job of each queue of open jobs, and the length of that queue. Its jobs have the same requirements.
     pub fn queues(&self) -> impl Iterator<Item = (&Job, usize)> {
-        self.index.heads.keys().filter_map(|&(class, _, (.., job), flow)| {
-            Some((&**self.job(job)?, self.index.lines.count(&(flow, class, FIRST), &(flow, class, LAST))))
+        self.index.heads.keys().filter_map(|&QueueHead { class, key, flow, .. }| {
+            Some((&**self.job(key.job)?, self.index.lines.count(&(flow, class, FIRST), &(flow, class, LAST))))
         })
     }
 

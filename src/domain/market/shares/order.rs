@@ -1,88 +1,114 @@
-//! The order of the open jobs with a claim among each other. [`crate::market::queue`] decides when one of them is served.
+//! Decides whose job is next, among the open jobs that reserve resources.
 //!
-//! The client with the lowest [`Rank`] is next, with the first job of its [`Line`]. Each examined job counts as held
-//! from then on, also if the scan does not want it: its award may be under way, and a client with many unwanted jobs must
-//! not hold up all others.
+//! A job's *claim* is the resources that it reserves, and a [`Claimant`] is a client with such jobs waiting. A
+//! [scan of the queue](crate::market::queue) repeats three calls:
 //!
-//! Jobs that wait for their client's limit are left out. The work does not grow with their number.
+//! 1. [`FairOrder::peek`] names the first job of the claimant with the lowest [`Rank`].
+//! 2. [`FairOrder::advance`] takes that job out of its claimant's line.
+//! 3. [`FairOrder::count`] adds the job's claim to what its client holds, which changes the client's rank.
+//!
+//! For example, Eva holds two GPUs and Ben none, and each has three jobs for one GPU waiting. Two jobs of Ben come
+//! first. Then both hold two GPUs, and the one with less recent use is next.
+//!
+//! Invariants
+//!
+//! * An examined job counts as held, also if the scan does not want it. Its award may be under way, and a client with
+//!   many unwanted jobs must not hold up all others.
+//! * The work does not grow with the number of waiting jobs. Claimants are read from the index a few at a time, and
+//!   only those that have changed are ranked again.
+
+mod claimant;
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::admission::Admission;
+use self::claimant::{Claimant, Lines};
 use super::amounts;
-use super::line::Line;
-use super::{Holding, Limit};
 use crate::basics::time::DAY_MS;
 use crate::jobs::resources::Resources;
 use crate::market::fair_queueing::{Client, Owner};
-use crate::market::queue_key::{FIRST, Place, QueueHead};
-use crate::workers::matching::{Class, class};
+use crate::market::queue_key::{Place, QueueHead};
+use crate::workers::matching::Class;
 use crate::{Job, State, Timestamp};
 
-/// The queues whose clients are compared at a time: in all, and at least of each class. They are the first by
-/// [`crate::market::fair_queueing`].
-const HEADS: usize = 256;
-const HEADS_OF_CLASS_MIN: usize = 8;
+/// The number of queues whose clients are read at a time: in all, and at least of each class.
+const QUEUES_PER_READ: usize = 256;
+const QUEUES_PER_CLASS_MIN: usize = 8;
 
-/// Earlier fields weigh more.
+/// The claimant with the lowest rank is next. The first field that differs decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// The job is preemptible, and would pass its client's limit.
-    passes_limit: bool,
-    /// False if the job has been its client's first for a day.
-    can_wait: bool,
-    /// The client's largest fraction of the cluster's CPUs, memory and GPUs: now, and over time.
-    holds: Fraction,
-    has_used: Fraction,
+    /// Whether the claimant's first job is preemptible, and would exceed its limit.
+    exceeds_limit: bool,
+    urgency: Urgency,
+    /// The claimant's share of the cluster now.
+    held_share: Share,
+    /// The claimant's share of the cluster over the last days.
+    used_share: Share,
+    /// The age of the claimant's first job: an older job has a lower index.
     submitted_index: u64,
 }
 
-/// The bits of a float that is not negative. They have its order.
-type Fraction = u64;
-
-/// A client with waiting jobs.
-struct Claimant {
-    line: Line,
-    /// The preemptible jobs that would pass the limit. They follow `line`.
-    beyond: Line,
-    limit: Limit,
-    admission: Option<Admission>,
-    /// Includes the examined jobs.
-    holding: Holding,
-    has_used: OnceCell<Fraction>,
-    was_served: bool,
-    /// Its entries in [`FairOrder::ranks`] and [`FairOrder::places`].
-    listed: Option<(Rank, Place)>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// The job has been its client's first for a day.
+    Overdue,
+    Normal,
 }
 
-/// The position at which a scan reached its limit.
+/// A client's largest fraction of the cluster's CPUs, memory and GPUs. The value is the bits of that float, which sort
+/// as the float does because it is never negative.
+type Share = u64;
+
+/// The answer of [`FairOrder::peek`].
+#[derive(Clone, Copy)]
+pub(crate) struct NextClaim {
+    /// The job that is next by the ranks.
+    pub next: Place,
+    /// The claimants' first job that is furthest ahead in the whole queue. It decides when jobs with a claim have their
+    /// turn among the jobs without one.
+    pub best: Place,
+}
+
+/// The position at which a scan has stopped, so that the next scan can continue there.
 #[derive(Default)]
 pub(crate) struct FairCursor {
-    lines: BTreeMap<Client, (Line, Line)>,
-    unread: Vec<QueueHead>,
+    lines: BTreeMap<Client, Lines>,
+    read_positions: Vec<QueueHead>,
 }
 
+/// The order during one scan.
 pub(crate) struct FairOrder<'a> {
     state: &'a State,
     now: Timestamp,
-    /// The classes with a claim that the scan examines.
-    open: BTreeSet<Class>,
-    /// For each of them that may have further queues, the last head that was read.
-    unread: Vec<QueueHead>,
-    has_begun: bool,
-    late: BTreeMap<Client, Vec<Place>>,
-    claimants: BTreeMap<Client, Claimant>,
-    /// The claimants whose first jobs or ranks may have changed.
-    unlisted: BTreeSet<Client>,
-    ranks: BTreeSet<(Rank, Client)>,
-    places: BTreeSet<Place>,
+    /// The resources of all workers. They are added up at the first use, because that reads every worker.
     capacity: OnceCell<Resources>,
+
+    /// The classes of jobs that the scan examines.
+    open_classes: BTreeSet<Class>,
+    /// For each class that has unread queues, the last queue that was read.
+    read_positions: Vec<QueueHead>,
+    has_begun_reading: bool,
+    /// The jobs of [`Self::add_late`], until their clients become claimants.
+    late_jobs: BTreeMap<Client, Vec<Place>>,
+
+    claimants: BTreeMap<Client, Claimant>,
+    /// The claimants that must be ranked again before the next job is named.
+    changed: BTreeSet<Client>,
+    ranking: Ranking,
+}
+
+/// The claimants that have a job to serve, sorted in two ways.
+#[derive(Default)]
+struct Ranking {
+    entries: BTreeMap<Client, (Rank, Place)>,
+    by_rank: BTreeSet<(Rank, Client)>,
+    first_jobs: BTreeSet<Place>,
 }
 
 impl FairCursor {
     pub fn is_empty(&self) -> bool {
-        self.lines.is_empty() && self.unread.is_empty()
+        self.lines.is_empty() && self.read_positions.is_empty()
     }
 }
 
@@ -91,189 +117,197 @@ impl<'a> FairOrder<'a> {
         Self {
             state,
             now,
-            open: BTreeSet::new(),
-            unread: Vec::new(),
-            has_begun: false,
-            late: BTreeMap::new(),
-            claimants: BTreeMap::new(),
-            unlisted: BTreeSet::new(),
-            ranks: BTreeSet::new(),
-            places: BTreeSet::new(),
             capacity: OnceCell::new(),
+            open_classes: BTreeSet::new(),
+            read_positions: Vec::new(),
+            has_begun_reading: false,
+            late_jobs: BTreeMap::new(),
+            claimants: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            ranking: Ranking::default(),
         }
     }
 
+    /// Includes the jobs of a class in the scan.
     pub fn open_class(&mut self, class: Class) {
-        self.open.insert(class);
-        self.unread.push((class, 0, FIRST, 0));
+        self.open_classes.insert(class);
+        self.read_positions.push(QueueHead::before(class));
     }
 
-    /// Adds a job that is due, but not yet by the log's clock.
+    /// Includes a job whose retry is due, but that is in no queue yet because the log's clock has stood still.
     pub fn add_late(&mut self, client: Client, place: Place) {
-        self.open.insert(place.class);
-        self.late.entry(client).or_default().push(place);
+        self.open_classes.insert(place.class);
+        self.late_jobs.entry(client).or_default().push(place);
     }
 
-    pub fn resume(&mut self, FairCursor { lines, mut unread }: FairCursor) {
-        unread.retain(|head| self.open.contains(&head.0));
-        (self.unread, self.has_begun) = (unread, true);
-        for (client, (line, beyond)) in lines {
-            let claimant = self.claimant(client);
-            (claimant.line, claimant.beyond) = (line, beyond);
+    /// Names the next job. `looks_left` is how many jobs and queues the scan may still examine.
+    pub fn peek(&mut self, looks_left: &mut usize) -> Option<NextClaim> {
+        if !self.has_begun_reading {
+            self.has_begun_reading = true;
+            self.read_more_claimants(looks_left);
         }
-    }
-
-    pub fn cursor(self) -> FairCursor {
-        let left = self.claimants.into_iter().filter(|(_, it)| it.first().is_some());
-        FairCursor { lines: left.map(|(client, it)| (client, (it.line, it.beyond))).collect(), unread: self.unread }
-    }
-
-    /// The place of the next job, and the best place that any client's first job has. Skipped queues use up `looks`.
-    pub fn peek(&mut self, looks: &mut usize) -> Option<(Place, Place)> {
-        if !std::mem::replace(&mut self.has_begun, true) {
-            self.read_heads(looks);
-        }
-        while *looks > 0 {
-            if let Some(&client) = self.late.keys().next() {
-                self.claimant(client);
-            } else if let Some(client) = self.unlisted.pop_first() {
-                self.list(client, looks);
-            } else if self.ranks.is_empty() && !self.unread.is_empty() {
-                self.read_heads(looks);
+        while *looks_left > 0 {
+            if let Some(&client) = self.late_jobs.keys().next() {
+                self.mark_changed(client);
+            } else if let Some(client) = self.changed.pop_first() {
+                self.rank_again(client, looks_left);
+            } else if self.ranking.is_empty() && !self.read_positions.is_empty() {
+                self.read_more_claimants(looks_left);
             } else {
-                let (_, client) = self.ranks.first()?;
-                return Some((self.claimants.get(client)?.first()?, *self.places.first()?));
+                return self.ranking.next_claim();
             }
         }
         None
     }
 
-    /// Removes the job that [`Self::peek`] has returned.
+    /// Removes the job that [`Self::peek`] has named.
     pub fn advance(&mut self) {
-        let (state, Some(&(_, client))) = (self.state, self.ranks.first()) else { return };
-        let claimant = self.claimant(client);
-        if claimant.line.first().is_some() { claimant.line.advance(state) } else { claimant.beyond.advance(state) }
+        let state = self.state;
+        if let Some(client) = self.ranking.first_client() {
+            self.mark_changed(client).lines.remove_first(state);
+        }
+    }
+
+    /// Counts an examined job as held by its client.
+    pub fn count(&mut self, job: &Job, is_served: bool) {
+        if let Some(claimant) = self.claimant_of(job) {
+            claimant.count(job, is_served);
+        }
     }
 
     /// Whether its client's limit lets a job be served out of turn.
     pub fn admits(&mut self, job: &Job) -> bool {
-        let Some(claim) = job.spec.claim() else { return true };
-        let admission = &self.claimant(self.client_of(job)).admission;
-        admission.as_ref().is_none_or(|it| it.wait_of(job.id, class(&job.spec), claim).is_none())
+        self.claimant_of(job).is_none_or(|claimant| claimant.admits(job))
     }
 
-    /// Counts an examined job as held.
-    pub fn count(&mut self, job: &Job, is_served: bool) {
-        let Some(claim) = job.spec.claim() else { return };
-        let claimant = self.claimant(self.client_of(job));
-        let holding = &mut claimant.holding;
-        let sum = if job.spec.is_preemptible() { &mut holding.preemptible } else { &mut holding.ordinary };
-        *sum = sum.plus(claim);
-        claimant.was_served |= is_served;
+    /// Ends the scan, and returns where it has stopped.
+    pub fn cursor(self) -> FairCursor {
+        let lines = self.claimants.into_iter().map(|(client, claimant)| (client, claimant.lines));
+        let with_jobs = lines.filter(|(_, lines)| lines.first().is_some());
+        FairCursor { lines: with_jobs.collect(), read_positions: self.read_positions }
     }
 
-    fn client_of(&self, job: &Job) -> Client {
-        Owner::of(job.source, &job.spec, self.state.level).client
+    /// Continues where an earlier scan has stopped.
+    pub fn resume(&mut self, cursor: FairCursor) {
+        self.has_begun_reading = true;
+        self.read_positions = cursor.read_positions;
+        self.read_positions.retain(|position| self.open_classes.contains(&position.class));
+        for (client, lines) in cursor.lines {
+            self.mark_changed(client).lines = lines;
+        }
     }
 
-    fn read_heads(&mut self, looks: &mut usize) {
-        let (state, most) = (self.state, (HEADS / self.unread.len().max(1)).max(HEADS_OF_CLASS_MIN));
-        for last in std::mem::take(&mut self.unread) {
-            let heads = std::iter::successors(state.index.next_head(last), |head| state.index.next_head(*head));
-            for (count, head) in (1..=most).zip(heads) {
-                self.claimant(state.shares.client_of(head.3));
-                if count == most {
-                    self.unread.push(head);
-                    *looks = looks.saturating_sub(1);
-                }
+    /// Returns `None` for a job without a claim.
+    fn claimant_of(&mut self, job: &Job) -> Option<&mut Claimant> {
+        job.spec.claim()?;
+        let owner = Owner::of(job.source, &job.spec, self.state.level);
+        Some(self.mark_changed(owner.client))
+    }
+
+    /// Notes that a client must be ranked again, and makes it a claimant if it is none yet.
+    fn mark_changed(&mut self, client: Client) -> &mut Claimant {
+        self.changed.insert(client);
+        let late_jobs = self.late_jobs.remove(&client).unwrap_or_default();
+        self.claimants.entry(client).or_insert_with(|| Claimant::new(self.state, client, late_jobs))
+    }
+
+    /// Reads the next queues of each class, and makes their clients claimants.
+    fn read_more_claimants(&mut self, looks_left: &mut usize) {
+        let classes = self.read_positions.len().max(1);
+        let queues_per_class = (QUEUES_PER_READ / classes).max(QUEUES_PER_CLASS_MIN);
+        for position in std::mem::take(&mut self.read_positions) {
+            if let Some(new_position) = self.read_queues(position, queues_per_class) {
+                self.read_positions.push(new_position);
+                *looks_left = looks_left.saturating_sub(1);
             }
         }
     }
 
-    /// The claimant is ranked again before the next job is served.
-    fn claimant(&mut self, client: Client) -> &mut Claimant {
-        self.unlisted.insert(client);
-        let late = self.late.remove(&client).unwrap_or_default();
-        self.claimants.entry(client).or_insert_with(|| Claimant::new(self.state, client, late))
+    /// Reads `count` queues behind `position`. Returns the last one, or `None` if the class has fewer.
+    fn read_queues(&mut self, mut position: QueueHead, count: usize) -> Option<QueueHead> {
+        for _ in 0..count {
+            position = self.state.index.next_head(position)?;
+            let client = self.state.shares.client_of(position.flow);
+            self.mark_changed(client);
+        }
+        Some(position)
     }
 
-    fn list(&mut self, client: Client, looks: &mut usize) {
-        let Some(mut claimant) = self.claimants.remove(&client) else { return };
-        if let Some((rank, place)) = claimant.listed.take() {
-            self.ranks.remove(&(rank, client));
-            self.places.remove(&place);
+    /// Finds a claimant's first job that can be served, and ranks the claimant with it.
+    fn rank_again(&mut self, client: Client, looks_left: &mut usize) {
+        self.ranking.remove(client);
+        let Some(claimant) = self.claimants.get_mut(&client) else { return };
+        claimant.skip_to_servable_job(self.state, &self.open_classes, looks_left);
+        if let Some(first_job) = claimant.lines.first() {
+            let rank = self.rank(client, first_job);
+            self.ranking.insert(client, rank, first_job);
         }
-        claimant.skip_unservable(self.state, &self.open, looks);
-        claimant.listed = claimant.first().map(|place| (self.rank(client, &claimant, place), place));
-        if let Some((rank, place)) = claimant.listed {
-            self.ranks.insert((rank, client));
-            self.places.insert(place);
-        }
-        self.claimants.insert(client, claimant);
     }
 
-    fn rank(&self, client: Client, claimant: &Claimant, first: Place) -> Rank {
-        let holdings = &self.state.index.holdings;
-        let passes_limit = claimant.line.first().is_none();
-        let day_ago = Timestamp(self.now.0.saturating_sub(DAY_MS));
-        let is_overdue = !claimant.was_served
-            && self.state.job(first.job()).is_some_and(|job| job.next_attempt_at <= day_ago)
-            && !holdings.has_started_earlier_job(client, first.key, day_ago);
+    fn rank(&self, client: Client, first_job: Place) -> Rank {
+        let claimant = &self.claimants[&client];
+        let held = amounts(claimant.holding.all()).map(u128::from);
+        let used_share = claimant.used_share.get_or_init(|| {
+            let used = self.state.index.holdings.recent_use(client, self.now);
+            self.share(used)
+        });
+        let is_overdue = !claimant.was_served && self.has_been_first_for_a_day(client, first_job);
         Rank {
-            passes_limit,
-            can_wait: !is_overdue,
-            holds: self.fraction(amounts(claimant.holding.all()).map(u128::from)),
-            has_used: *claimant.has_used.get_or_init(|| self.fraction(holdings.recent_use(client, self.now))),
-            submitted_index: first.key.2,
+            exceeds_limit: claimant.lines.within_limit.first().is_none(),
+            urgency: if is_overdue { Urgency::Overdue } else { Urgency::Normal },
+            held_share: self.share(held),
+            used_share: *used_share,
+            submitted_index: first_job.key.submitted_index,
         }
     }
 
-    fn fraction(&self, of_client: [u128; 3]) -> Fraction {
-        // A lone client is next in any case, and the capacity costs a look at every worker.
-        if self.claimants.is_empty() && self.unread.is_empty() {
+    /// Whether the job has waited for a day, in which no earlier job of its client has started.
+    fn has_been_first_for_a_day(&self, client: Client, place: Place) -> bool {
+        let day_ago = Timestamp(self.now.0.saturating_sub(DAY_MS));
+        let has_waited = self.state.job(place.job()).is_some_and(|job| job.next_attempt_at <= day_ago);
+        has_waited && !self.state.index.holdings.has_started_earlier_job(client, place.key, day_ago)
+    }
+
+    /// `of_client` has a client's CPUs, memory and GPUs, in the order of [`amounts`].
+    fn share(&self, of_client: [u128; 3]) -> Share {
+        // A lone claimant is next in any case, so the capacity is not needed.
+        if self.claimants.len() == 1 && self.read_positions.is_empty() {
             return 0;
         }
-        let capacity = amounts(*self.capacity.get_or_init(|| self.state.capacity()));
-        let fractions = of_client.into_iter().zip(capacity).map(|(part, all)| part as f64 / all.max(1) as f64);
-        fractions.fold(0.0, f64::max).to_bits()
+        let capacity = self.capacity.get_or_init(|| self.state.capacity());
+        let mut largest = 0.0_f64;
+        for (part, whole) in of_client.into_iter().zip(amounts(*capacity)) {
+            largest = largest.max(part as f64 / whole.max(1) as f64);
+        }
+        largest.to_bits()
     }
 }
 
-impl Claimant {
-    fn new(state: &State, client: Client, late: Vec<Place>) -> Self {
-        let mut line = Line::of(state, client);
-        late.into_iter().for_each(|place| line.push(place));
-        let example = line.first().and_then(|place| state.job(place.job()));
-        let limit = example.map(|job| state.limit_for(job.source)).unwrap_or_default();
-        let holding = state.index.holdings.of(client);
-        let admission = (!limit.is_none()).then(|| Admission::of(state, client, limit));
-        let (beyond, has_used) = (Line::empty(client), OnceCell::new());
-        Self { line, beyond, limit, admission, holding, has_used, was_served: false, listed: None }
+impl Ranking {
+    fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
-    fn first(&self) -> Option<Place> {
-        self.line.first().or_else(|| self.beyond.first())
+    fn first_client(&self) -> Option<Client> {
+        self.by_rank.first().map(|&(_, client)| client)
     }
 
-    /// Goes on to the first job of `line` that is in an open class, and within the limit.
-    fn skip_unservable(&mut self, state: &State, open: &BTreeSet<Class>, looks: &mut usize) {
-        while let Some(place) = self.line.first().filter(|_| *looks > 0) {
-            let job = self.admission.as_ref().and_then(|_| state.job(place.job()));
-            let claim = job.and_then(|job| job.spec.claim()).unwrap_or_default();
-            let is_preemptible = job.is_some_and(|job| job.spec.is_preemptible());
-            let is_within_limit = match &self.admission {
-                Some(_) if is_preemptible => self.limit.allows(self.holding.all(), claim),
-                Some(admission) => admission.wait_of(place.job(), place.class, claim).is_none(),
-                None => true,
-            };
-            match (open.contains(&place.class), is_within_limit) {
-                (true, true) => return,
-                (true, false) if is_preemptible && self.holding.unsaved == 0 => {
-                    self.line.move_queue(state, &mut self.beyond);
-                }
-                _ => self.line.skip_queue(state),
-            }
-            *looks -= 1;
+    fn next_claim(&self) -> Option<NextClaim> {
+        let &(_, next) = self.entries.get(&self.first_client()?)?;
+        let &best = self.first_jobs.first()?;
+        Some(NextClaim { next, best })
+    }
+
+    fn insert(&mut self, client: Client, rank: Rank, first_job: Place) {
+        self.entries.insert(client, (rank, first_job));
+        self.by_rank.insert((rank, client));
+        self.first_jobs.insert(first_job);
+    }
+
+    fn remove(&mut self, client: Client) {
+        if let Some((rank, first_job)) = self.entries.remove(&client) {
+            self.by_rank.remove(&(rank, client));
+            self.first_jobs.remove(&first_job);
         }
     }
 }

@@ -25,12 +25,8 @@ impl Index {
         change(self);
         let is = self.head(line.flow, line.class);
         if was != is {
-            if let Some(turn) = was {
-                self.heads.remove(&(line.class, slice, turn, line.flow));
-            }
-            if let Some(turn) = is {
-                self.heads.add((line.class, slice, turn, line.flow));
-            }
+            let head = |key| QueueHead { class: line.class, slice, key, flow: line.flow };
+            super::swap(&mut self.heads, was.map(head), is.map(head));
             if let Some(client) = line.claimant {
                 let [was, is] = [was, is].map(|key| key.map(|key| (client, Place { key, ..line.place(slice) })));
                 super::swap(&mut self.claims, was, is);
@@ -46,12 +42,12 @@ impl Index {
 
     /// Whether a job of this class is open.
     pub(crate) fn knows(&self, class: Class) -> bool {
-        self.next_head((class, 0, FIRST, 0)).is_some()
+        self.next_head(QueueHead::before(class)).is_some()
     }
 
     pub(super) fn enqueue(&mut self, line: &QueueKey, pass: u64) -> (bool, bool) {
         if let Some(deadline) = line.deadline() {
-            self.urgent.add((line.class, deadline, line.priority_key.3));
+            self.urgent.add((line.class, deadline, line.priority_key.job));
         }
         self.open += 1;
         self.change_line(line, pass / EVEN_AWARDS, |index| index.lines.add((line.flow, line.class, line.priority_key)))
@@ -59,7 +55,7 @@ impl Index {
 
     pub(super) fn dequeue(&mut self, line: &QueueKey, pass: u64) -> (bool, bool) {
         if let Some(deadline) = line.deadline() {
-            self.urgent.remove(&(line.class, deadline, line.priority_key.3));
+            self.urgent.remove(&(line.class, deadline, line.priority_key.job));
         }
         self.open -= 1;
         let key = (line.flow, line.class, line.priority_key);
@@ -73,8 +69,8 @@ impl Index {
             if owner != flow {
                 return;
             }
-            self.heads.remove(&(class, was, turn, flow));
-            self.heads.add((class, is, turn, flow));
+            self.heads.remove(&QueueHead { class, slice: was, key: turn, flow });
+            self.heads.add(QueueHead { class, slice: is, key: turn, flow });
             let place = Place { slice: was, key: turn, class, flow };
             if self.claims.remove(&(client, place)).is_some() {
                 self.claims.add((client, Place { slice: is, ..place }));
@@ -84,7 +80,7 @@ impl Index {
     }
 
     pub(crate) fn next_head(&self, after: QueueHead) -> Option<QueueHead> {
-        self.heads.keys_after(Some(after)).next().filter(|head| head.0 == after.0).copied()
+        self.heads.keys_after(Some(after)).next().filter(|head| head.class == after.class).copied()
     }
 
     pub(crate) fn next_claim(&self, client: Client, after: Place) -> Option<Place> {
@@ -100,8 +96,8 @@ impl Index {
         let mut after: Option<QueueHead> = None;
         std::iter::from_fn(move || {
             let head = self.heads.keys_after(after).next().copied()?;
-            after = Some((head.0, u64::MAX, LAST, Flow::MAX));
-            Some((head.0, head.2.3))
+            after = Some(QueueHead { class: head.class, slice: u64::MAX, key: LAST, flow: Flow::MAX });
+            Some((head.class, head.key.job))
         })
     }
 }
