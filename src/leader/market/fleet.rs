@@ -130,11 +130,11 @@ impl Fleet {
     }
 
     /// Keeps or builds the pools of these classes.
-    pub fn pool(&mut self, classes: Vec<(Class, &Arc<Job>)>, now: Instant) {
+    pub fn pool(&mut self, classes: &[(Class, &Arc<Job>)], now: Instant) {
         let pooled: usize = self.pools.values().map(Pool::len).sum();
         let is_full = self.pools.len() >= POOLS_MAX || pooled >= POOLED_MAX;
         let mut builds_left = if is_full || self.is_small() { 0 } else { BUILT_MAX };
-        for (class, example) in classes {
+        for &(class, example) in classes {
             if let Some(pool) = self.pools.get_mut(&class) {
                 pool.used_at = now;
             } else if builds_left > 0 {

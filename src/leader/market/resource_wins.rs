@@ -1,21 +1,23 @@
-//! Keeps the wins of a round within the resources of their workers.
+//! Drops the wins of a round for which the worker has too few CPUs, GPUs or too little memory.
 //!
-//! The auction counts only slots, so a job's resources may have gone to an earlier one of the round. Such a job waits for
-//! the next round. If the round has several clients, it keeps the room of another of its bidders until then. Otherwise a
-//! later job of another client could take the last free GPU.
+//! The auction counts only slots. So it can give two jobs that each need a GPU to a worker with two slots and one GPU.
+//! The job that is earlier in the queue keeps its win, and the later one waits for the next round.
+//!
+//! Until then, the dropped job must not lose its place to another client. So it blocks the resources that it needs on
+//! one of the other workers that have bid for it, and no later job of this round can win those.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ciro_domain::market::auction::Bid;
+use ciro_domain::market::auction::{Bid, Win};
 use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, JobId, Timestamp, WorkerId};
 
 use super::awards::Awards;
 use super::room::FreeWorker;
 
-/// The wins are in the order of `jobs`.
+/// The wins are in the order of `jobs`, which is that of the queue.
 pub(super) fn keep_within_resources(
     jobs: &[Arc<Job>],
     workers: &BTreeMap<WorkerId, FreeWorker>,
@@ -23,45 +25,75 @@ pub(super) fn keep_within_resources(
     at: Timestamp,
     awards: &mut Awards,
 ) {
-    let bidders = if has_rivals(jobs) { bidders_by_need(bids, awards) } else { BTreeMap::new() };
-    let mut changed = BTreeMap::new();
-    let mut take = |job: &Job, worker: WorkerId| {
-        let Some(free) = workers.get(&worker) else { return false };
-        let free: &mut FreeWorker = changed.entry(worker).or_insert_with(|| free.clone());
-        free.has_room_for(job, at).then(|| free.take(job, at)).is_some()
-    };
-    let mut jobs = jobs.iter();
+    // Among the jobs of one client, it does not matter which one starts first.
+    let bidders = if has_several_clients(jobs) { bidders_by_job(bids, &awards.wins) } else { BTreeMap::new() };
+    let mut resources = FreeResources { at_start: workers, changed: BTreeMap::new(), at };
+    let mut later_jobs = jobs.iter();
+
     awards.drop_by(|win| {
-        let Some(job) = jobs.find(|job| job.id == win.job) else { return Some(AwardRefusal::NoRoom) };
-        if take(job, win.worker) {
+        let Some(job) = later_jobs.find(|job| job.id == win.job) else { return Some(AwardRefusal::NoRoom) };
+        if resources.try_take(job, win.worker) {
             return None;
         }
-        for worker in bidders.get(&job.id).into_iter().flatten() {
-            if take(job, *worker) {
-                break;
-            }
+        if let Some(bidders) = bidders.get(&job.id) {
+            resources.block_on_first(job, bidders);
         }
         Some(AwardRefusal::NoResources)
     });
 }
 
-/// Whether the jobs that reserve resources belong to more than one client.
-fn has_rivals(jobs: &[Arc<Job>]) -> bool {
-    let claiming = jobs.iter().filter(|job| job.spec.claim().is_some());
-    let mut clients = claiming.map(|job| (job.source, &job.spec.client_address));
-    clients.next().is_some_and(|first| clients.any(|other| other != first))
+/// What the workers have left after the round's earlier jobs.
+struct FreeResources<'a> {
+    at_start: &'a BTreeMap<WorkerId, FreeWorker>,
+    /// A worker is copied into this map when a job first asks for its resources.
+    changed: BTreeMap<WorkerId, FreeWorker>,
+    at: Timestamp,
 }
 
-/// The bidders of each job. Those come first that have won nothing, or only jobs at the end of the round.
-fn bidders_by_need(bids: &[Bid], awards: &Awards) -> BTreeMap<JobId, Vec<WorkerId>> {
-    let first_wins: BTreeMap<WorkerId, usize> =
-        awards.wins.iter().enumerate().rev().map(|(n, win)| (win.worker, n)).collect();
-    let mut bidders = BTreeMap::<_, Vec<_>>::new();
+impl FreeResources<'_> {
+    /// Takes the job's resources from the worker. Returns false, and takes nothing, if the worker has too few.
+    fn try_take(&mut self, job: &Job, worker: WorkerId) -> bool {
+        let Some(at_start) = self.at_start.get(&worker) else { return false };
+        let free = self.changed.entry(worker).or_insert_with(|| at_start.clone());
+        let fits = free.has_room_for(job, self.at);
+        if fits {
+            free.take(job, self.at);
+        }
+        fits
+    }
+
+    /// Takes the job's resources from the first of these workers that has them.
+    fn block_on_first(&mut self, job: &Job, workers: &[WorkerId]) {
+        for worker in workers {
+            if self.try_take(job, *worker) {
+                return;
+            }
+        }
+    }
+}
+
+/// Whether the jobs that reserve resources belong to more than one client.
+fn has_several_clients(jobs: &[Arc<Job>]) -> bool {
+    let reserving = jobs.iter().filter(|job| job.spec.claim().is_some());
+    let mut clients = reserving.map(|job| (job.source, &job.spec.client_address));
+    let Some(first) = clients.next() else { return false };
+    clients.any(|other| other != first)
+}
+
+/// The workers that have bid for each job, in the order in which blocking them harms least: first those that have won
+/// nothing, and then those whose first win is furthest back in the queue.
+fn bidders_by_job(bids: &[Bid], wins: &[Win]) -> BTreeMap<JobId, Vec<WorkerId>> {
+    let mut position_of_first_win = BTreeMap::new();
+    for (position, win) in wins.iter().enumerate() {
+        position_of_first_win.entry(win.worker).or_insert(position);
+    }
+
+    let mut bidders = BTreeMap::<JobId, Vec<WorkerId>>::new();
     for bid in bids {
         bidders.entry(bid.job).or_default().push(bid.worker);
     }
     for workers in bidders.values_mut() {
-        workers.sort_by_key(|worker| Reverse(first_wins.get(worker).copied().unwrap_or(usize::MAX)));
+        workers.sort_by_key(|worker| Reverse(position_of_first_win.get(worker).copied().unwrap_or(usize::MAX)));
     }
     bidders
 }
@@ -70,7 +102,6 @@ fn bidders_by_need(bids: &[Bid], awards: &Awards) -> BTreeMap<JobId, Vec<WorkerI
 mod tests {
     use ciro_domain::jobs::extension::JobExtension;
     use ciro_domain::jobs::resources::{Resources, Room};
-    use ciro_domain::market::auction::Win;
     use ciro_domain::testing::fixtures;
     use ciro_domain::{PeerId, Price};
 

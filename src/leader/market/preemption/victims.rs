@@ -1,7 +1,14 @@
-//! Chooses the preemptible jobs that make room for a waiting one.
+//! Chooses the running jobs that are preempted to make room for a waiting job. These are its *victims*.
 //!
-//! A victim belongs to another client, which holds more than its limit as long as the victim runs. It has run for a while,
-//! and can continue later. The client that holds most gives way first, with its newest job. No victim is needless.
+//! [`Candidates::of`] collects all jobs that may be preempted. For each waiting job, [`Candidates::take`] then finds the
+//! worker on which the fewest of them must stop.
+//!
+//! Invariants
+//!
+//! * A victim is preemptible, has run for a while, and can continue later from a checkpoint.
+//! * A victim belongs to another client than the waiting job, and that client exceeds its limit while the victim runs.
+//! * The client that holds most loses a job first, and it loses its newest job.
+//! * No victim is needless: the waiting job would not fit without any one of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,125 +33,198 @@ pub(super) struct Victim {
     pub job: Arc<Job>,
     pub attempt: u32,
     client: ClientId,
+    /// The resources that the job reserves.
     claim: Resources,
     started_at: Timestamp,
 }
 
-/// The jobs that may give way, and what their clients hold.
+/// The jobs that may be preempted.
 pub(super) struct Candidates<'a> {
     state: &'a State,
     by_worker: BTreeMap<WorkerId, Vec<Victim>>,
-    /// Without the victims that are chosen already.
-    held: BTreeMap<ClientId, Resources>,
+    /// What their clients hold, without the victims that are chosen already.
+    holdings: Holdings,
 }
 
-/// The lowest one gives way first.
-type Turn = Reverse<(u32, u64, Timestamp)>;
+/// The resources that each client holds.
+#[derive(Clone)]
+struct Holdings(BTreeMap<ClientId, Resources>);
+
+/// The job with the lowest turn is preempted first. The first field that differs decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    most_gpus_of_client: Reverse<u32>,
+    most_cpus_of_client: Reverse<u64>,
+    newest: Reverse<Timestamp>,
+}
 
 impl Victim {
-    fn of(state: &State, job: &Arc<Job>, run: &Run) -> Option<Self> {
-        let (claim, started_at) = (job.spec.claim()?, run.award.started_at?);
-        Some(Self { job: Arc::clone(job), attempt: run.attempt, client: state.claimant(job), claim, started_at })
+    /// Returns `None` if the job reserves nothing, or has not started.
+    fn of(state: &State, job: &Arc<Job>, attempt: &Run) -> Option<Self> {
+        Some(Self {
+            job: Arc::clone(job),
+            attempt: attempt.attempt,
+            client: state.claimant(job),
+            claim: job.spec.claim()?,
+            started_at: attempt.award.started_at?,
+        })
     }
 
     pub fn is_running(&self, state: &State) -> bool {
         state.job(self.job.id).is_some_and(|job| job.run(self.attempt).is_some())
     }
 
-    fn turn(&self, held: &BTreeMap<ClientId, Resources>) -> Turn {
-        let held = held.get(&self.client).copied().unwrap_or_default();
-        Reverse((held.gpus, held.millicpus, self.started_at))
-    }
-
-    fn leave(&self, held: &mut BTreeMap<ClientId, Resources>) {
-        held.entry(self.client).and_modify(|held| *held = held.minus(self.claim));
+    /// The slot and the resources that come free when the job stops.
+    fn room(&self) -> Room {
+        self.job.spec.room_taken()
     }
 }
 
 impl<'a> Candidates<'a> {
-    /// `None` if no client with preemptible jobs is beyond its limit.
+    /// Returns `None` if no client with preemptible jobs exceeds its limit.
+    ///
+    /// `already_chosen` are the victims of preemptions that are under way. A job is safe until it has run for
+    /// `protected_for`.
     pub fn of<'b>(
         state: &'a State,
-        leaving: impl Iterator<Item = &'b Victim>,
+        already_chosen: impl Iterator<Item = &'b Victim>,
         protected_for: Duration,
         at: Timestamp,
     ) -> Option<Self> {
-        let is_beyond = |client, all| !state.share_rules().limit_of(client).allows(Resources::default(), all);
-        let holdings = state.holdings().filter(|(_, it)| it.preemptible != Resources::default());
-        let holdings = holdings.map(|(client, it)| (client, it.all())).filter(|(client, all)| is_beyond(*client, *all));
-        let mut held: BTreeMap<_, _> = holdings.collect();
-        if held.is_empty() {
-            return None;
+        let mut holdings = Holdings::of_clients_above_limit(state)?;
+        let mut chosen_jobs = BTreeSet::<JobId>::new();
+        for victim in already_chosen {
+            holdings.release(victim);
+            chosen_jobs.insert(victim.job.id);
         }
-        let mut chosen = BTreeSet::<JobId>::new();
-        for victim in leaving {
-            victim.leave(&mut held);
-            chosen.insert(victim.job.id);
-        }
-        let may_give_way = |it: &Victim| {
-            held.contains_key(&it.client)
-                && !chosen.contains(&it.job.id)
-                && at.since(it.started_at) >= millis(protected_for)
-                && it.job.can_give_way(at.after_ms(SAVE_MS))
-        };
-        let mut by_worker = BTreeMap::<_, Vec<_>>::new();
-        for (job, run) in state.held_runs().filter(|(job, _)| job.spec.is_preemptible()) {
-            if let Some(victim) = Victim::of(state, job, run).filter(may_give_way) {
-                by_worker.entry(run.award.worker).or_default().push(victim);
+
+        let mut by_worker = BTreeMap::<WorkerId, Vec<Victim>>::new();
+        for (job, attempt) in state.held_runs().filter(|(job, _)| job.spec.is_preemptible()) {
+            let Some(victim) = Victim::of(state, job, attempt) else { continue };
+            let is_exempt = !holdings.includes(victim.client) || chosen_jobs.contains(&job.id);
+            let is_protected = at.since(victim.started_at) < millis(protected_for);
+            if !is_exempt && !is_protected && job.can_give_way(at.after_ms(SAVE_MS)) {
+                by_worker.entry(attempt.award.worker).or_default().push(victim);
             }
         }
-        Some(Self { state, by_worker, held })
+        Some(Self { state, by_worker, holdings })
     }
 
-    /// The worker on which the fewest jobs give way to `job`, and those jobs. Later choices count them as gone.
+    /// Chooses a worker for the `waiting` job among those that are `is_allowed`, and the victims on it. Later choices
+    /// count these victims as stopped.
     pub fn take(
         &mut self,
-        job: &Job,
+        waiting: &Job,
         fleet: &Fleet,
-        is_possible: impl Fn(WorkerId) -> bool,
+        is_allowed: impl Fn(WorkerId) -> bool,
     ) -> Option<(WorkerId, Vec<Victim>)> {
-        let workers = self.by_worker.keys().filter(|id| is_possible(**id) && !fleet.has_new_award(**id));
-        let workers = workers.filter_map(|id| self.state.worker(*id).filter(|_| fleet.able(*id).is_some()));
-        let workers = workers.filter(|worker| may_win(&job.spec, worker, None) && !job.has_worker(worker.id));
-        let choices = workers.filter_map(|worker| Some((worker.id, self.victims_on(worker, job)?)));
-        let best =
-            choices.min_by_key(|(_, victims)| (victims.len(), victims.iter().map(|it| it.turn(&self.held)).max()));
-        let (worker, victims) = best?;
-        victims.iter().for_each(|victim| victim.leave(&mut self.held));
+        let mut choices = Vec::new();
+        for &id in self.by_worker.keys() {
+            let Some(worker) = self.state.worker(id) else { continue };
+            if is_allowed(id)
+                && could_take(worker, waiting, fleet)
+                && let Some(victims) = self.victims_on(worker, waiting)
+            {
+                choices.push((id, victims));
+            }
+        }
+
+        // The fewest victims are best. Among equals, the victim with the latest turn decides.
+        let (worker, victims) = choices.into_iter().min_by_key(|(_, victims)| {
+            let latest_turn = victims.iter().map(|victim| self.holdings.turn_of(victim)).max();
+            (victims.len(), latest_turn)
+        })?;
+        for victim in &victims {
+            self.holdings.release(victim);
+        }
         Some((worker, victims))
     }
 
-    /// `None` if the job needs no victim on this worker, or if all together do not make enough room.
-    fn victims_on(&self, worker: &Arc<Worker>, job: &Job) -> Option<Vec<Victim>> {
-        let needed = |room: Room| job.spec.room_needed(&worker.capabilities, room.resources.gpus);
-        let mut room = FreeWorker::of(self.state, worker, Room::default()).free();
-        let mut others: Vec<&Victim> = self.by_worker.get(&worker.id)?.iter().collect();
-        others.retain(|victim| victim.client != self.state.claimant(job));
-        let mut held = self.held.clone();
+    /// Adds victims in their turn until the job fits. Returns `None` if it fits without any, or not even with all.
+    fn victims_on(&self, worker: &Arc<Worker>, waiting: &Job) -> Option<Vec<Victim>> {
+        let own_client = self.state.claimant(waiting);
+        let mut candidates: Vec<&Victim> = self.by_worker.get(&worker.id)?.iter().collect();
+        candidates.retain(|candidate| candidate.client != own_client);
+
+        let mut free = FreeWorker::of(self.state, worker, Room::default()).free();
+        let mut holdings = self.holdings.clone();
         let mut victims = Vec::new();
-        while !room.covers(needed(room)) {
-            let lacking = needed(room).minus(room);
-            let helps = |it: &Victim| lacking.minus(it.job.spec.room_taken()) != lacking;
-            others.retain(|victim| helps(victim) && self.is_beyond_limit(victim, &held));
-            let (index, _) = others.iter().enumerate().min_by_key(|(_, victim)| victim.turn(&held))?;
-            let victim = others.swap_remove(index);
-            victim.leave(&mut held);
-            room = room.plus(victim.job.spec.room_taken());
+        while let Some(missing) = missing_room(worker, waiting, free) {
+            // A candidate must free something that is missing, and its client must still exceed its limit.
+            candidates.retain(|candidate| missing.minus(candidate.room()) != missing);
+            candidates.retain(|candidate| holdings.exceeds_limit_with(self.state, candidate));
+            let first = (0..candidates.len()).min_by_key(|index| holdings.turn_of(candidates[*index]))?;
+            let victim = candidates.swap_remove(first);
+            holdings.release(victim);
+            free = free.plus(victim.room());
             victims.push(victim.clone());
         }
+
         // A large victim can make smaller ones before it needless.
         for index in (0..victims.len()).rev() {
-            let without = room.minus(victims[index].job.spec.room_taken());
-            if without.covers(needed(without)) {
-                room = without;
+            let free_if_spared = free.minus(victims[index].room());
+            if missing_room(worker, waiting, free_if_spared).is_none() {
+                free = free_if_spared;
                 victims.remove(index);
             }
         }
-        Some(victims).filter(|victims| !victims.is_empty())
+        (!victims.is_empty()).then_some(victims)
+    }
+}
+
+/// Whether the worker could win the job if it had room. An uncommitted award leaves its room in doubt.
+fn could_take(worker: &Worker, job: &Job, fleet: &Fleet) -> bool {
+    let accepts_jobs = fleet.able(worker.id).is_some() && !fleet.has_new_award(worker.id);
+    accepts_jobs && may_win(&job.spec, worker, None) && !job.has_worker(worker.id)
+}
+
+/// What the job needs on this worker beyond the `free` room. Returns `None` if the job fits.
+fn missing_room(worker: &Worker, job: &Job, free: Room) -> Option<Room> {
+    let needed = job.spec.room_needed(&worker.capabilities, free.resources.gpus);
+    (!free.covers(needed)).then(|| needed.minus(free))
+}
+
+impl Holdings {
+    /// Has only the clients that run preemptible jobs and exceed their limits. Returns `None` if there is none.
+    fn of_clients_above_limit(state: &State) -> Option<Self> {
+        let mut by_client = BTreeMap::new();
+        for (client, holding) in state.holdings() {
+            let has_preemptible_jobs = holding.preemptible != Resources::default();
+            let limit = state.share_rules().limit_of(client);
+            if has_preemptible_jobs && !limit.allows(Resources::default(), holding.all()) {
+                by_client.insert(client, holding.all());
+            }
+        }
+        (!by_client.is_empty()).then_some(Self(by_client))
     }
 
-    fn is_beyond_limit(&self, victim: &Victim, held: &BTreeMap<ClientId, Resources>) -> bool {
-        let others = held.get(&victim.client).copied().unwrap_or_default().minus(victim.claim);
-        !self.state.limit_for(victim.job.source).allows(others, victim.claim)
+    fn includes(&self, client: ClientId) -> bool {
+        self.0.contains_key(&client)
+    }
+
+    fn of(&self, client: ClientId) -> Resources {
+        self.0.get(&client).copied().unwrap_or_default()
+    }
+
+    /// Counts the victim as stopped.
+    fn release(&mut self, victim: &Victim) {
+        if let Some(held) = self.0.get_mut(&victim.client) {
+            *held = held.minus(victim.claim);
+        }
+    }
+
+    /// Whether the victim does not fit into its client's limit beside that client's other jobs.
+    fn exceeds_limit_with(&self, state: &State, victim: &Victim) -> bool {
+        let other_jobs = self.of(victim.client).minus(victim.claim);
+        !state.limit_for(victim.job.source).allows(other_jobs, victim.claim)
+    }
+
+    fn turn_of(&self, victim: &Victim) -> Turn {
+        let held = self.of(victim.client);
+        Turn {
+            most_gpus_of_client: Reverse(held.gpus),
+            most_cpus_of_client: Reverse(held.millicpus),
+            newest: Reverse(victim.started_at),
+        }
     }
 }
