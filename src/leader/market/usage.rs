@@ -2,7 +2,16 @@
 //!
 //! A factor is all that a worker was paid for, divided by the jobs that it has done. So it covers a slow machine, a
 //! sleeper, overstated tokens, paid failures and junk checkpoints. The *hoped* factor counts some more jobs as done, so
-//! each worker is tried until that gift is used up. `docs/internals/scheduling.md` has the formulas.
+//! each worker is tried until that gift is used up.
+//!
+//! ```text
+//! factor       = (U + p) ÷ (D + ½)           p    = ½ × min(1, √(U ÷ D))
+//! hoped factor = (U + p) ÷ (D + ½ + gift)    gift = √N ÷ (2 K)
+//! ```
+//!
+//! U is the usage of the worker's paid attempts of a program, each divided by the size of its batch, and D counts the jobs
+//! that it has completed. Both fade by 0.998 with each completed job of the program. N counts those jobs, up to 500, and K
+//! the workers that have won or ended one of the last 500. Time, tokens and the number of attempts are estimated apart.
 //!
 //! Invariants
 //!
