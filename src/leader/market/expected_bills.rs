@@ -2,6 +2,9 @@
 //!
 //! The *expected bill* is what a bid's terms charge for the [usage](super::usage) that is expected of its worker. The
 //! auction [ranks](ciro_domain::market::ranking) by it. No pay is capped afterwards.
+//!
+//! This is needed when workers differ in speed, or some ask a fixed price. A market that compares only bids can pay
+//! such a fleet of honest workers many times as much.
 
 use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::market::unplaced::GoingPrice;

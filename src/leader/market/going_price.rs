@@ -6,6 +6,9 @@
 //!
 //! In a closed cluster every key needs an admission, so the median among the admitted strangers also counts if it is lower.
 //!
+//! This is needed when the cheap workers are busy and an expensive one is idle. Without it, such a fleet of honest
+//! workers bills several times as much, and `max_price_factor` does nothing.
+//!
 //! Invariants
 //!
 //! * In an open cluster, the going price is never below the lowest bill of a trusted worker that may run the job.

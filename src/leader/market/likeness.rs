@@ -1,6 +1,9 @@
 //! Which jobs are alike, and how the leader bounds what it remembers about them.
 //!
 //! Every key but that of a model includes the client, so one client cannot change how a worker is judged for another.
+//!
+//! This is needed as soon as two clients have jobs of different sizes. If all jobs counted as alike, a worker would be
+//! judged by the jobs that it happened to get, and a fleet of honest workers could bill several times as much.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -2,6 +2,9 @@
 //!
 //! A busy worker does not bid, so its price for a job is estimated from its last bid for the type and from its declared
 //! prices by the hour. A new leader takes the awards that the worker holds.
+//!
+//! This is needed while the cheap workers are busy: without their last bids there is no going price, and an expensive
+//! idle worker gets the jobs at several times the bill.
 
 use std::collections::BTreeMap;
 

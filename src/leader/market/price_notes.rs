@@ -1,4 +1,7 @@
 //! Takes the answers to a round into its [groups](super::going_price), and into the leader's [memory](super::price_memory).
+//!
+//! This is needed when a cheap worker holds no job of the type from which its price would follow. Without these notes,
+//! a fleet of honest workers can bill several times as much.
 
 use std::collections::BTreeMap;
 

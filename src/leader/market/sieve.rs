@@ -1,6 +1,9 @@
 //! The rules that keep bids out of the auction, in their order.
 //!
 //! Each rule has its own file, and each bid that leaves has an [`AwardRefusal`]. `docs/internals/scheduling.md` lists them.
+//!
+//! Every documented refusal needs it. Without its rules about bills, a fleet of honest workers can bill many times as
+//! much.
 
 use std::collections::BTreeMap;
 use std::time::Instant;

@@ -5,6 +5,9 @@
 //! paused, and then none is preferred. Once another worker has completed such a job, the paused one counts as *broken*:
 //! it is told, and each further pause is twice as long. Its first completed job ends all that.
 //!
+//! This is needed against keys that fail every job at once. Without pauses, a batch beside two of them takes twice as
+//! long, and there is no refusal `keeps_failing`.
+//!
 //! Invariants
 //!
 //! * A pause holds only for one client and type.

@@ -1,6 +1,9 @@
 //! Reads from the journal how runs have ended, for [`super::usage`] and [`super::streaks`].
 //!
 //! All of this lives only in the leader's memory. A new leader begins with the newest events.
+//!
+//! This is needed to learn anything about a worker. Without it, keys that hand back every job keep winning, and a batch
+//! beside them takes twenty times as long.
 
 use ciro_domain::jobs::job::Cause;
 use ciro_domain::jobs::run::Vote;

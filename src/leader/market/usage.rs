@@ -13,6 +13,9 @@
 //! that it has completed. Both fade by 0.998 with each completed job of the program. N counts those jobs, up to 500, and K
 //! the workers that have won or ended one of the last 500. Time, tokens and the number of attempts are estimated apart.
 //!
+//! This is needed against workers that are slow, or that overstate their tokens. Without factors they keep winning by
+//! their low prices, and the client pays several times as much.
+//!
 //! Invariants
 //!
 //! * A factor is a ratio of usage and not of money, so changing the prices hides nothing.
