@@ -347,7 +347,7 @@ impl JobBody {
             started_at: run.started_at,
             finished_at: job.finished_at.map(json_format::time),
             next_attempt_at: next_attempt_at(job),
-            disconnect_grace_secs: job.disconnect_grace_secs(),
+            disconnect_grace_secs: job.spec.disconnect_grace_secs(),
             error: job.error.as_deref().map(ErrorBody::of),
             after: parent_ids(job),
             saved: checkpoints::saved(job),

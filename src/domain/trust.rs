@@ -22,9 +22,9 @@ use crate::basics::cow_map::{Map, Set};
 use crate::basics::felt::Felt;
 use crate::basics::ids::{Digest, WorkerId};
 use crate::basics::time::Timestamp;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::job::JobSpec;
-use crate::workers::worker::{Capabilities, Worker};
+use crate::workers::worker::Worker;
 
 mod queries;
 
@@ -108,23 +108,7 @@ impl Worker {
     }
 }
 
-impl Capabilities {
-    /// See [`crate::jobs::extension::WorkerExtension::RunsClientCode`].
-    pub fn client_code_types(&self) -> &[String] {
-        find_extension!(self, WorkerExtension::RunsClientCode).map_or(&[], Vec::as_slice)
-    }
-}
-
 impl JobSpec {
-    /// Whether the job was submitted with a token, while the cluster was closed.
-    pub fn is_from_known_client(&self) -> bool {
-        self.extensions.contains(&JobExtension::KnownClient)
-    }
-
-    pub fn workers(&self) -> Option<&WorkerChoice> {
-        find_extension!(self, Workers).map(AsRef::as_ref)
-    }
-
     /// Lets only trusted workers run the job.
     pub fn require_trusted(&mut self) {
         let choice = WorkerChoice { trusted: true, ..self.workers().cloned().unwrap_or_default() };

@@ -22,7 +22,7 @@ impl Applier<'_> {
     /// Workers that are at fault for having failed a job that `worker` completed.
     pub(super) fn workers_at_fault(&self, job: &Job, worker: WorkerId) -> BTreeSet<WorkerId> {
         if job.spec.model().is_some() && self.state.follows(Rule::WholeAnswers) {
-            return job.suspects().iter().copied().filter(|other| *other != worker).collect();
+            return job.spec.suspects().iter().copied().filter(|other| *other != worker).collect();
         }
         let mut blamed = job.given_up_by();
         if !self.mostly_fails(worker) {

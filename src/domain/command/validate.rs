@@ -305,7 +305,7 @@ fn spec(spec: &JobSpec) -> CheckResult {
 
     ensure(spec.container().is_none() || spec.resources().is_some(), || "a container has no resources".to_owned())?;
     ensure(!spec.is_metered() || spec.redundancy == 1, || "a metered job has redundancy".to_owned())?;
-    let is_left_open = spec.extensions.contains(&JobExtension::MayBeMetered);
+    let is_left_open = spec.may_be_metered();
     ensure(!is_left_open || spec.can_be_metered_by_default(), || "this job cannot be metered by default".to_owned())?;
     let may_save = spec.is_metered() && spec.check().is_none() && spec.container().is_none_or(|it| it.outputs);
     let is_consistent = if spec.saves() { may_save } else { !spec.needs_checkpoints() };

@@ -1,14 +1,11 @@
 //! A job's stored files, variables and secrets.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
 use crate::basics::ids::Digest;
 use crate::jobs::container::pull_secs;
 use crate::jobs::dependencies::OutputsOf;
-use crate::jobs::extension::find_extension;
 use crate::jobs::job::{Job, JobSpec};
 use crate::jobs::run::Run;
 
@@ -89,22 +86,6 @@ pub fn is_reserved_variable(name: &str) -> bool {
 }
 
 impl JobSpec {
-    pub fn attachments(&self) -> &[Attachment] {
-        find_extension!(self, Attachments).map_or(&[], |all| all)
-    }
-
-    pub fn env(&self) -> Option<&BTreeMap<String, String>> {
-        find_extension!(self, Env)
-    }
-
-    pub fn secret_names(&self) -> &[String] {
-        find_extension!(self, SecretNames).map_or(&[], |all| all)
-    }
-
-    pub fn secrets_file(&self) -> Option<FileRef> {
-        find_extension!(self, SecretsFile).copied()
-    }
-
     /// Whether its worker needs the feature [`TREES`].
     pub(crate) fn needs_trees(&self) -> bool {
         let may_be_empty = |of: &OutputsOf| of.is_directory && (of.jobs.is_empty() || self.allows_failed_parents());

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::job_inputs::{ATTACHMENTS_MAX, Attachment, is_attachment_name};
 use crate::JobSpec;
-use crate::jobs::extension::find_extension;
 
 /// The feature of workers that take such files.
 pub const FEATURE: &str = "shared";
@@ -44,10 +43,6 @@ pub fn are_valid_uris(uris: &BTreeMap<String, String>) -> bool {
 }
 
 impl JobSpec {
-    pub fn shared_uris(&self) -> Option<&BTreeMap<String, String>> {
-        find_extension!(self, SharedUris)
-    }
-
     pub fn uri_of(&self, item: &Attachment) -> Option<&String> {
         self.shared_uris()?.get(&item.name)
     }
@@ -59,9 +54,5 @@ impl JobSpec {
 
     pub fn shared_schemes(&self) -> BTreeSet<&str> {
         self.shared_uris().into_iter().flatten().filter_map(|(_, uri)| Some(uri.split_once(':')?.0)).collect()
-    }
-
-    pub fn shared(&self) -> &[Attachment] {
-        find_extension!(self, Shared).map_or(&[], |all| all)
     }
 }

@@ -6,8 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::extension::{JobExtension, find_extension};
-use crate::{Job, JobSpec};
+use crate::Job;
+use crate::jobs::extension::JobExtension;
 
 /// The shared file that a job with calls has.
 pub const FUNCTION_FILE: &str = ".ciro-function";
@@ -25,17 +25,6 @@ pub struct CallsNote {
     /// The number of calls that have failed.
     pub raised: u32,
     pub has_empty_log: bool,
-}
-
-impl JobSpec {
-    /// The key of the map that has submitted the job.
-    pub fn map(&self) -> Option<&str> {
-        find_extension!(self, Map).map(AsRef::as_ref)
-    }
-
-    fn calls_notes(&self) -> &[CallsNote] {
-        find_extension!(self, CallsNotes).map_or(&[], |all| all)
-    }
 }
 
 impl Job {

@@ -16,7 +16,7 @@ mod warnings;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{Copies, FileRef};
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Cause;
 use crate::jobs::project_run::Unsaved;
 use crate::jobs::run::Run;
@@ -126,37 +126,17 @@ impl Saving {
 }
 
 impl JobSpec {
-    pub fn save_every_secs(&self) -> Option<u32> {
-        find_extension!(self, SaveEverySecs).copied()
-    }
-
     pub fn saves(&self) -> bool {
         self.save_every_secs().is_some()
     }
 
-    pub fn save_grace_secs(&self) -> Option<u32> {
-        find_extension!(self, SaveGraceSecs).copied()
-    }
-
     pub fn is_resumable(&self) -> bool {
-        !self.extensions.contains(&JobExtension::NotResumable)
+        !self.is_not_resumable()
     }
 
     /// Whether the job has an option that only jobs with checkpoints may have.
     pub(crate) fn needs_checkpoints(&self) -> bool {
         self.resume_from().is_some() || self.save_grace_secs().is_some() || self.is_run() || !self.is_resumable()
-    }
-
-    pub(crate) fn has_split_checkpoint(&self) -> bool {
-        self.extensions.contains(&JobExtension::SplitCheckpoint)
-    }
-
-    pub fn resume_from(&self) -> Option<FileRef> {
-        find_extension!(self, ResumeFrom).copied()
-    }
-
-    fn saving(&self) -> Option<&Saving> {
-        find_extension!(self, Saving).map(AsRef::as_ref)
     }
 
     /// Does nothing for a job that does not save.

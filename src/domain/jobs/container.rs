@@ -5,9 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::find_extension;
-use super::job::JobSpec;
-
 /// Most bytes of an image's name or of the working directory.
 pub const NAME_MAX: usize = 256;
 
@@ -82,16 +79,6 @@ impl Container {
 /// extends it with the timeout.
 pub fn pull_secs(timeout_secs: u32) -> u32 {
     timeout_secs.max(PULL_SECS_MIN)
-}
-
-impl JobSpec {
-    pub fn image_options(&self) -> Option<&ImageOptions> {
-        find_extension!(self, ImageOptions).map(AsRef::as_ref)
-    }
-
-    pub fn container(&self) -> Option<&Container> {
-        find_extension!(self, Container).map(AsRef::as_ref)
-    }
 }
 
 /// Completes a name as Docker does: `python` is `docker.io/library/python:latest`. `None` if it is no image's name.

@@ -7,7 +7,6 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::find_extension;
 use super::job::JobSpec;
 use crate::workers::matching::Requirement;
 use crate::workers::worker::Capabilities;
@@ -43,18 +42,7 @@ impl fmt::Display for Version {
     }
 }
 
-impl JobSpec {
-    pub fn cuda_needs(&self) -> Option<CudaNeeds> {
-        find_extension!(self, Cuda).copied()
-    }
-}
-
 impl Capabilities {
-    /// The newest CUDA version that the driver supports.
-    pub fn cuda_version(&self) -> Option<Version> {
-        find_extension!(self, WorkerExtension::CudaVersion).copied()
-    }
-
     /// The first of the job's needs that this worker does not meet, with the wanted and the offered value.
     pub(crate) fn lacking_cuda(&self, spec: &JobSpec) -> Option<(Requirement, String, String)> {
         let needs = spec.cuda_needs()?;

@@ -17,7 +17,7 @@ mod queries;
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::{JobExtension, find_extension};
+use super::extension::JobExtension;
 use super::job::{Job, JobSpec, JobState, Outcome};
 use crate::basics::ids::{Digest, JobId};
 use crate::files::{Attachment, FileRef, Owner};
@@ -151,16 +151,6 @@ pub enum Verdict {
 }
 
 impl JobSpec {
-    /// Sorted.
-    pub fn parents(&self) -> &[JobId] {
-        find_extension!(self, After).map_or(&[], |all| all)
-    }
-
-    /// Sorted. Only a submission has them.
-    pub(crate) fn ended_parents(&self) -> &[EndedParent] {
-        find_extension!(self, EndedParents).map_or(&[], |all| all)
-    }
-
     pub fn add_ended_parents(&mut self, parents: Vec<EndedParent>) {
         if !parents.is_empty() {
             self.set_extension(JobExtension::EndedParents(parents.into()));
@@ -175,27 +165,14 @@ impl JobSpec {
         spec
     }
 
-    pub fn outputs_of(&self) -> &[OutputsOf] {
-        find_extension!(self, OutputsOf).map_or(&[], |all| all)
-    }
-
     /// The parent of each output that the job gets.
     pub fn output_parents(&self) -> impl Iterator<Item = JobId> {
         self.outputs_of().iter().flat_map(|outputs| outputs.jobs.iter().copied())
     }
 
-    /// `None` until the job is released.
-    pub fn parent_outputs(&self) -> Option<&[ParentOutput]> {
-        find_extension!(self, Released).map(AsRef::as_ref)
-    }
-
     /// The job whose output is this job's input.
     pub fn input_parent(&self) -> Option<JobId> {
         self.outputs_of().iter().find(|of| of.is_input())?.jobs.first().copied()
-    }
-
-    pub fn allows_failed_parents(&self) -> bool {
-        self.extensions.contains(&JobExtension::AllowsFailedParents)
     }
 
     /// Whether the job fails if a parent is in this state. `None`: the parent is not known.

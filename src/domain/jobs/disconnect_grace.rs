@@ -4,7 +4,6 @@
 //! a young run has none. The leader keeps to it when it offers jobs and ends leases. The log does not depend on it.
 //! A run that no other worker could take over [waits longer](crate::jobs::outage_wait).
 
-use super::extension::find_extension;
 use super::job::Job;
 use super::phase::RunPhase;
 use super::run::Run;
@@ -25,16 +24,14 @@ fn default_ms(age_ms: u64) -> u64 {
 }
 
 impl Job {
-    /// The grace that the client has set.
-    pub fn disconnect_grace_secs(&self) -> Option<u32> {
-        find_extension!(self.spec, DisconnectGraceSecs).copied()
-    }
-
     /// When the grace of a run ends. `None` if the run is not disconnected.
     pub fn grace_until(&self, run: &Run) -> Option<Timestamp> {
         let RunPhase::Disconnected(since) = run.phase() else { return None };
         let age_ms = since.since(run.award.started_at?);
-        Some(since.after_ms(self.disconnect_grace_secs().map_or(default_ms(age_ms), |secs| u64::from(secs) * 1_000)))
+        Some(
+            since
+                .after_ms(self.spec.disconnect_grace_secs().map_or(default_ms(age_ms), |secs| u64::from(secs) * 1_000)),
+        )
     }
 
     pub fn is_in_grace(&self, run: &Run, now: Timestamp) -> bool {
@@ -46,7 +43,7 @@ impl Job {
     /// `has_ended` is a guess from a closed connection, and a tunnel or load balancer closes connections too. So it ends
     /// only the default grace, never one that the client has set.
     pub fn waits_for_worker(&self, now: Timestamp, has_ended: &dyn Fn(WorkerId) -> bool) -> bool {
-        let is_given_up = |run: &Run| self.disconnect_grace_secs().is_none() && has_ended(run.award.worker);
+        let is_given_up = |run: &Run| self.spec.disconnect_grace_secs().is_none() && has_ended(run.award.worker);
         self.runs.len() >= self.runs_max()
             && self.runs.iter().any(|run| self.is_in_grace(run, now) && !is_given_up(run))
     }

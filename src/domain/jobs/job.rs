@@ -14,7 +14,7 @@ use std::sync::LazyLock;
 use serde::{Deserialize, Serialize};
 
 use super::attempt_end::FailureKind;
-use super::extension::{Extension, JobExtension, Origin, find_extension, serde_with_extensions};
+use super::extension::{Extension, JobExtension, Origin, serde_with_extensions};
 use super::run::Run;
 use crate::access::ClientId;
 use crate::basics::boxed_default::{BoxedDefault, StaticDefault};
@@ -123,16 +123,8 @@ impl JobSpec {
         spec
     }
 
-    pub fn name(&self) -> Option<&str> {
-        find_extension!(self, Name).map(AsRef::as_ref)
-    }
-
     pub fn timeout_ms(&self) -> u64 {
         u64::from(self.timeout_secs) * 1_000
-    }
-
-    pub fn is_exit_final(&self) -> bool {
-        self.extensions.contains(&JobExtension::ExitIsFinal)
     }
 
     /// Postpones the deadline, for a log whose clock is ahead of the real time by `ms` milliseconds.

@@ -6,7 +6,7 @@
 
 use crate::access::Access;
 use crate::basics::encoding::encode;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Source;
 use crate::jobs::run::Run;
 use crate::{Digest, Job, JobSpec, Timestamp};
@@ -23,10 +23,6 @@ pub struct Warm {
 }
 
 impl JobSpec {
-    pub fn keep_warm_secs(&self) -> Option<u32> {
-        find_extension!(self, KeepWarmSecs).copied()
-    }
-
     /// Whether nothing in the job needs a process of its own.
     pub fn may_share_a_process(&self) -> bool {
         let is_compared = self.redundancy > 1 || self.check().is_some();
@@ -48,7 +44,7 @@ impl Job {
     pub fn depends_on_start(&self, run: &Run) -> bool {
         let is_billed_by_time = self.spec.is_metered() || self.hourly_part(run).is_some();
         let is_last_attempt = self.failures.saturating_add(1) >= self.failures_max();
-        is_billed_by_time || is_last_attempt || self.disconnect_grace_secs().is_some()
+        is_billed_by_time || is_last_attempt || self.spec.disconnect_grace_secs().is_some()
     }
 
     /// The digest of all that reaches the job's process at its start.

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::extension::{JobExtension, WorkerExtension, find_extension};
+use crate::jobs::extension::{JobExtension, WorkerExtension};
 use crate::jobs::job::Cause;
 use crate::jobs::messages::Fail;
 use crate::money::metering::TOKENS_FIRST;
@@ -117,11 +117,7 @@ pub fn is_name(name: &str) -> bool {
 impl Capabilities {
     pub fn models(&self) -> &Models {
         static NONE: Models = Models { names: Vec::new(), types: Vec::new() };
-        find_extension!(self, WorkerExtension::Models).unwrap_or(&NONE)
-    }
-
-    pub fn model_details(&self) -> Option<&ModelDetails> {
-        find_extension!(self, WorkerExtension::ModelDetails)
+        self.declared_models().unwrap_or(&NONE)
     }
 
     pub fn serves_path(&self, path: ModelPath) -> bool {
@@ -141,14 +137,6 @@ impl Capabilities {
 }
 
 impl JobSpec {
-    pub fn model(&self) -> Option<&ModelRequest> {
-        find_extension!(self, Model).map(AsRef::as_ref)
-    }
-
-    pub fn model_limits(&self) -> Option<ModelLimits> {
-        find_extension!(self, ModelLimits).copied()
-    }
-
     /// How long the client of a request waits for a worker.
     pub fn queue_ms(&self) -> u64 {
         u64::from(self.model_limits().map_or(QUEUE_SECS, |limits| limits.queue_secs)) * 1_000
@@ -156,11 +144,6 @@ impl JobSpec {
 
     pub fn can_be_streamed(&self) -> bool {
         self.redundancy <= 1 && self.check().is_none() && !self.saves()
-    }
-
-    /// Whether a client has received a part of the current attempt's output.
-    pub fn is_streamed(&self) -> bool {
-        self.extensions.contains(&JobExtension::Streamed)
     }
 }
 
@@ -179,7 +162,7 @@ impl Job {
 
     /// Whether other workers' refusals show that this worker's context is too short. An unknown one counts as short.
     pub fn exceeds_context_of(&self, worker: &Worker) -> bool {
-        find_extension!(self.spec, ContextAbove).is_some_and(|too_short| self.context_of(worker) <= *too_short)
+        self.spec.context_above().is_some_and(|too_short| self.context_of(worker) <= too_short)
     }
 
     pub(crate) fn context_of(&self, worker: &Worker) -> u32 {
@@ -191,13 +174,8 @@ impl Job {
         self.error.as_ref().is_some_and(|error| error.code == HTTP_STATUS)
     }
 
-    /// The workers that are rated if another one answers the request.
-    pub(crate) fn suspects(&self) -> &[WorkerId] {
-        find_extension!(self.spec, Suspects).map_or(&[], |all| all)
-    }
-
     pub(crate) fn add_suspect(&mut self, worker: WorkerId) {
-        let others = self.suspects().iter().copied().filter(|other| *other != worker);
+        let others = self.spec.suspects().iter().copied().filter(|other| *other != worker);
         self.spec.set_extension(JobExtension::Suspects(others.chain([worker]).collect()));
     }
 }

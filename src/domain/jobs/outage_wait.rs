@@ -86,7 +86,7 @@ impl Job {
     /// has set is exact.
     pub fn waits_out_outages(&self) -> bool {
         let is_checked = self.spec.check().is_some() || self.spec.check_of().is_some();
-        !self.spec.is_streamed() && !is_checked && self.disconnect_grace_secs().is_none()
+        !self.spec.is_streamed() && !is_checked && self.spec.disconnect_grace_secs().is_none()
     }
 
     /// Whether a disconnected run stays until another worker has won the job, which may be much later if all are busy.

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use crate::basics::feature_level::Rule;
 use crate::files::{File, FileKey, FileRef};
 use crate::jobs::checkpoints::history::SaveId;
-use crate::jobs::extension::find_extension;
 use crate::{Job, JobSpec, JobState, State, WorkerId};
 
 /// The feature of workers that take such jobs.
@@ -50,10 +49,6 @@ impl Labels {
 }
 
 impl JobSpec {
-    pub fn run_labels(&self) -> Option<&Labels> {
-        find_extension!(self, Run).map(AsRef::as_ref)
-    }
-
     pub fn is_run(&self) -> bool {
         self.run_labels().is_some()
     }
@@ -61,7 +56,7 @@ impl JobSpec {
     /// `None` once a later save has been stored, or has failed.
     pub fn unsaved(&self) -> Option<&Unsaved> {
         let failure = self.save_notes()?.failure.as_ref()?;
-        find_extension!(self, Unsaved).map(AsRef::as_ref).filter(|unsaved| unsaved.of == failure.of)
+        self.last_unsaved().filter(|unsaved| unsaved.of == failure.of)
     }
 }
 

@@ -5,7 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::find_extension;
 use super::job::JobSpec;
 use crate::workers::gpus::UTILIZATION_FEATURE;
 use crate::workers::matching::Requirement;
@@ -103,14 +102,6 @@ pub fn is_gpu_model(model: &str, wanted: &str) -> bool {
 }
 
 impl JobSpec {
-    pub fn resources(&self) -> Option<Resources> {
-        find_extension!(self, Resources).copied()
-    }
-
-    pub fn gpu_model(&self) -> Option<&str> {
-        find_extension!(self, GpuModel).map(AsRef::as_ref)
-    }
-
     /// The room that a run takes while its worker holds it.
     pub fn room_taken(&self) -> Room {
         Room { slots: 1, resources: self.resources().unwrap_or_default() }

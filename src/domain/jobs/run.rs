@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::extension::{JobExtension, find_extension};
+use super::extension::JobExtension;
 use super::job::{Award, Cause, Job, JobError, JobState, Outcome};
 use crate::basics::feature_level::Rule;
 use crate::basics::felt::Felt;
@@ -127,7 +127,7 @@ impl Job {
     }
 
     pub fn extra_runs(&self) -> u8 {
-        find_extension!(self.spec, ExtraRuns).copied().unwrap_or(0)
+        self.spec.extra_runs().unwrap_or(0)
     }
 
     /// Number of runs in the current round.
@@ -142,13 +142,9 @@ impl Job {
         self.spec.remove_extensions(|it| matches!(it, ExtraRuns(_) | Streamed | Suspects(_) | ContextAbove(_)));
     }
 
-    fn trusted_runs(&self) -> &[u32] {
-        find_extension!(self.spec, TrustedRuns).map_or(&[], |all| all)
-    }
-
     /// Whether the worker of this attempt was trusted while it ran.
     pub fn was_trusted(&self, attempt: u32) -> bool {
-        self.trusted_runs().contains(&attempt)
+        self.spec.trusted_runs().contains(&attempt)
     }
 
     /// Whether the worker of the [leading run](Self::leading_run) was trusted.
@@ -160,8 +156,7 @@ impl Job {
     pub fn rests_on_strangers(&self) -> bool {
         let is_own = |attempt| self.leading_run().is_some_and(|run| run.attempt == attempt);
         let mut earlier = self.paid_runs().iter().map(|paid| paid.run.attempt).filter(|attempt| !is_own(*attempt));
-        self.spec.extensions.contains(&JobExtension::UntrustedInputs)
-            || earlier.any(|attempt| !self.was_trusted(attempt))
+        self.spec.has_untrusted_inputs() || earlier.any(|attempt| !self.was_trusted(attempt))
     }
 
     /// Whether trusted workers have made the job's result, and all that it rests on.
@@ -175,7 +170,7 @@ impl Job {
             level >= Rule::TrustedInputs.level() && self.paid_runs().iter().any(|it| it.run.attempt == attempt)
         };
         let is_known = |attempt| self.worker_of(attempt).is_some() || has_saved(attempt);
-        let others = self.trusted_runs().iter().copied().filter(|it| *it != attempt && is_known(*it));
+        let others = self.spec.trusted_runs().iter().copied().filter(|it| *it != attempt && is_known(*it));
         let attempts = others.chain(is_trusted.then_some(attempt)).collect();
         self.spec.set_extension(JobExtension::TrustedRuns(attempts));
     }

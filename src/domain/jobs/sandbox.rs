@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::JobSpec;
-use crate::jobs::extension::find_extension;
 use crate::workers::worker::{Capabilities, Worker};
 
 /// The feature of workers that give jobs their own view.
@@ -46,10 +45,6 @@ pub fn is_within(path: &str, directory: &str) -> bool {
 }
 
 impl JobSpec {
-    pub fn sandbox(&self) -> Option<&Needs> {
-        find_extension!(self, Sandbox).map(AsRef::as_ref)
-    }
-
     /// Whether the job may use its client's cache. A result that is compared with another one must not depend on it.
     pub fn may_use_cache(&self) -> bool {
         self.redundancy == 1 && self.check().is_none() && self.check_of().is_none()

@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::JobSpec;
-use crate::jobs::extension::find_extension;
 use crate::workers::worker::Capabilities;
 
 /// Connections into one job at the same time.
@@ -36,10 +35,6 @@ named_enum! {
 }
 
 impl JobSpec {
-    pub fn ssh(&self) -> Option<Ssh> {
-        find_extension!(self, Ssh).copied()
-    }
-
     pub fn requires_ssh(&self) -> bool {
         self.ssh() == Some(Ssh::Required)
     }

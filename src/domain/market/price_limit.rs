@@ -15,8 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::score::Policy;
 use crate::basics::ids::Price;
 use crate::basics::time::Timestamp;
-use crate::jobs::extension::find_extension;
-use crate::jobs::job::{Job, JobSpec};
+use crate::jobs::job::Job;
 
 /// Longest interval of an escalation, in seconds.
 pub const EVERY_MAX_SECS: u32 = 86_400;
@@ -60,13 +59,6 @@ impl Escalation {
 
     fn every_ms(&self) -> u64 {
         u64::from(self.every_secs.max(1)).saturating_mul(1_000)
-    }
-}
-
-impl JobSpec {
-    /// The price factor that the client has set, in thousandths.
-    pub fn max_price_factor(&self) -> Option<u32> {
-        find_extension!(self, MaxPriceFactor).copied()
     }
 }
 

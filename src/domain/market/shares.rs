@@ -23,7 +23,6 @@ pub use self::queries::LimitWaits;
 use crate::JobSpec;
 use crate::access::ClientId;
 use crate::basics::plural::counted;
-use crate::jobs::extension::JobExtension;
 use crate::jobs::resources::Resources;
 
 /// The feature of workers that make room for another job on request.
@@ -177,10 +176,6 @@ impl JobSpec {
         }
         let reserved = self.resources().unwrap_or_default();
         Some(Resources { gpus: reserved.gpus.max(1), ..reserved })
-    }
-
-    pub fn is_preemptible(&self) -> bool {
-        self.extensions.contains(&JobExtension::Preemptible)
     }
 
     /// Whether a preemption costs the job nothing but time.

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use super::auction::PackedEvidence;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Award, Job};
 use crate::state::State;
 use crate::workers::worker::{Capabilities, Worker};
@@ -78,7 +78,7 @@ impl Job {
 impl Capabilities {
     /// See [`crate::jobs::extension::WorkerExtension::WaitingSlots`].
     pub fn waiting_slots(&self) -> u32 {
-        find_extension!(self, WorkerExtension::WaitingSlots).copied().unwrap_or(0)
+        self.declared_waiting_slots().unwrap_or(0)
     }
 
     /// Most jobs that the worker holds.

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use crate::jobs::checkpoints::PaidRun;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::run::Run;
 use crate::money::metering::charge;
 use crate::{Job, JobState, Price, WorkerId};
@@ -77,7 +77,7 @@ impl Job {
     /// A job with checkpoints that has failed and owes nothing has none, so that it can be retried.
     fn basis(&self) -> Option<Basis> {
         let is_completed = self.state == JobState::Completed;
-        match find_extension!(self.spec, UsedMs) {
+        match self.spec.used_ms() {
             _ if !self.state.is_final() => None,
             _ if !self.paid_runs().is_empty() => {
                 (is_completed || self.saved_lines().any(|line| line.amount.0 > 0)).then_some(Basis::SavedTime)
@@ -85,8 +85,8 @@ impl Job {
             _ if self.runs.iter().any(|run| self.counts(run) && self.hourly_part(run).is_some()) => {
                 Some(Basis::HourlyParts)
             }
-            Some(&ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
-            Some(&ms) => Some(Basis::ClosedStream(ms)),
+            Some(ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
+            Some(ms) => Some(Basis::ClosedStream(ms)),
             None if !is_completed => None,
             None if self.runs.iter().any(|run| self.counts(run) && self.token_prices(run.attempt).is_some()) => {
                 Some(Basis::Tokens)

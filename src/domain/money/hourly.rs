@@ -12,7 +12,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::run::Run;
 use crate::{Job, JobSpec, Price, Timestamp};
 
@@ -33,12 +33,8 @@ impl JobSpec {
 }
 
 impl Job {
-    fn hourly_parts(&self) -> &[HourlyPart] {
-        find_extension!(self.spec, HourlyParts).map_or(&[], |all| all)
-    }
-
     pub fn hourly_part(&self, run: &Run) -> Option<HourlyPart> {
-        self.hourly_parts().iter().find(|part| part.attempt == run.attempt).copied()
+        self.spec.hourly_parts().iter().find(|part| part.attempt == run.attempt).copied()
     }
 
     /// Records the hourly part of the newest run, and forgets those of runs that have ended.
@@ -58,7 +54,7 @@ impl Job {
         let logged_ms = self.run(attempt).map_or(0, |run| now.since(run.award.assigned_at));
         let used_ms = reported_ms.min(logged_ms).min(self.spec.timeout_ms());
         let timed = |part: &HourlyPart| if part.attempt == attempt { HourlyPart { used_ms, ..*part } } else { *part };
-        let parts = self.hourly_parts().iter().map(timed).collect();
+        let parts = self.spec.hourly_parts().iter().map(timed).collect();
         self.spec.set_extension(JobExtension::HourlyParts(parts));
     }
 }

@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Cause;
 use crate::jobs::run::Run;
 use crate::{Job, Timestamp};
@@ -33,8 +33,8 @@ impl Job {
     }
 
     fn last_confirmation(&self, run: &Run) -> Option<Confirmation> {
-        let renewal = find_extension!(self.spec, Confirmed).filter(|last| last.attempt == run.attempt);
-        renewal.map(|last| **last).or_else(|| {
+        let renewal = self.spec.confirmation().filter(|last| last.attempt == run.attempt);
+        renewal.copied().or_else(|| {
             let start = self.history.iter().find(|line| (line.cause, line.attempt) == (Cause::Started, run.attempt))?;
             Some(Confirmation { attempt: run.attempt, at: start.at, term: start.term, known_ms: 0 })
         })

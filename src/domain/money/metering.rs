@@ -16,7 +16,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::resources::Resources;
 use crate::workers::worker::Capabilities;
 use crate::{JobSpec, Price};
@@ -98,21 +98,12 @@ impl Capabilities {
             Some(it) => it.rent(spec.resources(), needs_gpu, spec.timeout_secs),
         }
     }
-
-    pub fn hourly_prices(&self) -> Option<HourlyPrices> {
-        find_extension!(self, WorkerExtension::HourlyPrices).copied()
-    }
 }
 
 impl JobSpec {
     /// Whether the job's newest run is metered, as its client has asked or by default.
     pub fn is_metered(&self) -> bool {
-        self.is_always_metered() || self.extensions.contains(&JobExtension::MeteredByAward)
-    }
-
-    /// Whether the client has asked for metering, so that only workers with hourly prices may bid.
-    pub fn is_always_metered(&self) -> bool {
-        self.extensions.contains(&JobExtension::Metered)
+        self.is_always_metered() || self.is_metered_by_award()
     }
 
     /// A request to a model has its own rules of payment.
@@ -123,7 +114,7 @@ impl JobSpec {
 
     /// Applies the default to the run that is being awarded.
     pub(crate) fn meter_by_default(&mut self, is_billed_by_time: bool) {
-        if !self.extensions.contains(&JobExtension::MayBeMetered) {
+        if !self.may_be_metered() {
             return;
         }
         match is_billed_by_time {
@@ -135,7 +126,7 @@ impl JobSpec {
     /// Whether the job is metered, and was submitted from feature level 6 on. Then its result pays the fixed part of a bid
     /// although it saves, it pays by tokens where a worker has [`TOKENS_FIRST`], and it pays for more late failures.
     pub fn keeps_owners_price(&self) -> bool {
-        self.extensions.contains(&JobExtension::OwnersPrice) || self.extensions.contains(&JobExtension::MeteredByAward)
+        self.has_owners_price() || self.is_metered_by_award()
     }
 }
 

@@ -11,7 +11,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::run::Run;
 use crate::{Job, JobSpec, Price};
 
@@ -106,7 +106,7 @@ impl JobSpec {
 
 impl Job {
     pub fn run_tokens(&self, attempt: u32) -> Option<RunTokens> {
-        find_extension!(self.spec, Tokens)?.iter().find(|it| it.attempt == attempt).copied()
+        self.spec.tokens().iter().find(|it| it.attempt == attempt).copied()
     }
 
     pub fn token_prices(&self, attempt: u32) -> Option<TokenPrices> {

@@ -24,7 +24,6 @@ use crate::basics::cow_map::{Map, Set};
 use crate::basics::ids::{JobId, Price, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::files::{self, FileKey};
-use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Job, JobSpec, JobState, Outcome, Source};
 use crate::jobs::project_run::sweep::Group;
 use crate::jobs::resources::Resources;
@@ -179,7 +178,7 @@ impl IndexEntries {
 /// Whether the state keeps the job's inline input.
 pub(crate) fn keeps_payload(job: &Job) -> bool {
     let can_be_retried = !matches!(job.state, JobState::Completed | JobState::Cancelled);
-    job.spec.input.uri.is_none() && (can_be_retried || job.spec.extensions.contains(&JobExtension::InputKept))
+    job.spec.input.uri.is_none() && (can_be_retried || job.spec.is_input_kept())
 }
 
 /// Approximate bytes that a job takes beyond its fixed part: input or output, text_bytes, history.

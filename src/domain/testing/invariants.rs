@@ -133,7 +133,7 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert_eq!(job.finished_at.is_some(), job.state.is_final());
     assert_eq!(job.outcome.is_some(), job.state == JobState::Completed);
     assert_eq!(state.output(id).is_some(), job.outcome.as_ref().is_some_and(|outcome| !outcome.kept));
-    let is_kept = job.spec.extensions.contains(&JobExtension::InputKept);
+    let is_kept = job.spec.is_input_kept();
     let can_run_again = is_kept || !matches!(job.state, JobState::Completed | JobState::Cancelled);
     assert_eq!(state.payload(id).is_some(), can_run_again && job.spec.input.uri.is_none());
     assert!((1..=HISTORY_MAX).contains(&job.history.len()));

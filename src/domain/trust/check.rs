@@ -15,7 +15,7 @@ use super::lots::{BatchId, LOT_MAX, LotId};
 use crate::basics::feature_level::MARKET;
 use crate::basics::ids::{Digest, JobId, Price, WorkerId};
 use crate::files::{Attachment, FileKey, FileRef};
-use crate::jobs::extension::{Extension, JobExtension, Origin, find_extension};
+use crate::jobs::extension::{Extension, JobExtension, Origin};
 use crate::jobs::job::{EXIT_CODE_PREFIX, Job, JobError, JobSpec, Outcome, Retry};
 
 /// The name under which a judge finds the claimed output among its files.
@@ -137,33 +137,12 @@ pub fn verdict(output: &[u8]) -> Option<bool> {
 }
 
 impl JobSpec {
-    pub fn check(&self) -> Option<&Check> {
-        find_extension!(self, Check).map(AsRef::as_ref)
-    }
-
-    pub fn checking(&self) -> Option<&Checking> {
-        find_extension!(self, Checking).map(AsRef::as_ref)
-    }
-
     /// Does nothing unless the job is checked.
     pub(crate) fn change_checking(&mut self, change: impl FnOnce(&mut Checking)) {
         let found = self.extensions.iter_mut().find(|extension| matches!(extension, JobExtension::Checking(_)));
         if let Some(JobExtension::Checking(checking)) = found {
             change(checking);
         }
-    }
-
-    pub fn check_of(&self) -> Option<&CheckOf> {
-        find_extension!(self, CheckOf).map(AsRef::as_ref)
-    }
-
-    /// The batch, if the job is the check that repeats a trusted result of it.
-    pub fn repeats_for(&self) -> Option<BatchId> {
-        find_extension!(self, RepeatsFor).copied()
-    }
-
-    pub fn delivers_unchecked(&self) -> bool {
-        self.extensions.contains(&JobExtension::DeliversUnchecked)
     }
 
     pub fn is_judge(&self) -> bool {

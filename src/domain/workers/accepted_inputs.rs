@@ -7,15 +7,10 @@ use super::worker::Capabilities;
 use crate::JobSpec;
 use crate::files::{ANY_VARIABLE, AcceptedInputs, TREES, is_reserved_variable, shared};
 use crate::jobs::container::{IMAGE_OPTIONS, is_image_allowed};
-use crate::jobs::extension::find_extension;
 use crate::jobs::{checkpoints, project_run};
 use crate::trust::Standing;
 
 impl Capabilities {
-    pub fn accepted_inputs(&self) -> &[AcceptedInputs] {
-        find_extension!(self, WorkerExtension::AcceptedInputs).map_or(&[], |all| all)
-    }
-
     /// The fields of a job that this worker does not accept, each with the wanted and the offered names.
     pub(crate) fn refused_inputs(&self, spec: &JobSpec, standing: Standing) -> Vec<(Requirement, String, String)> {
         let needed = [

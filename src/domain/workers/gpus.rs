@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::worker::{Capabilities, Worker};
 use crate::basics::time::Timestamp;
-use crate::jobs::extension::{WorkerExtension, find_extension};
+use crate::jobs::extension::WorkerExtension;
 use crate::jobs::job::JobSpec;
 use crate::jobs::resources::{Resources, Room};
 
@@ -33,10 +33,6 @@ pub struct OwnersGpus {
 }
 
 impl Capabilities {
-    pub fn owners_gpus(&self) -> Option<OwnersGpus> {
-        find_extension!(self, WorkerExtension::OwnersGpus).copied()
-    }
-
     pub fn set_owners_gpus(&mut self, gpus: Option<OwnersGpus>) {
         let others = self.extensions.iter().filter(|it| !matches!(it, WorkerExtension::OwnersGpus(_)));
         self.extensions = others.cloned().chain(gpus.map(WorkerExtension::OwnersGpus)).collect();
@@ -123,11 +119,6 @@ impl JobSpec {
     pub(crate) fn exceeds_room_beside_reserve(&self, worker: &Capabilities) -> bool {
         let Some(wanted) = self.resources().filter(|_| !self.uses_gpu_of(worker)) else { return false };
         worker.resources().covers(wanted) && !worker.most_without_gpu().covers(wanted)
-    }
-
-    /// The job ends as by its timeout when its GPUs have been idle for this long.
-    pub fn idle_timeout_secs(&self) -> Option<u32> {
-        find_extension!(self, IdleTimeoutSecs).copied()
     }
 }
 

@@ -7,7 +7,7 @@ use super::reputation::Change;
 use crate::basics::felt::Felt;
 use crate::basics::ids::WorkerId;
 use crate::basics::time::Timestamp;
-use crate::jobs::extension::{Extension, WorkerExtension, find_extension, serde_with_extensions};
+use crate::jobs::extension::{Extension, WorkerExtension, serde_with_extensions};
 use crate::trust::Standing;
 
 /// Initial reputation, to which it also returns over time.
@@ -45,15 +45,6 @@ pub struct Capabilities {
 serde_with_extensions!(Capabilities, payout_address);
 
 impl Capabilities {
-    /// See [`WorkerExtension::Features`].
-    pub fn features(&self) -> &[String] {
-        find_extension!(self, WorkerExtension::Features).map_or(&[], |all| all)
-    }
-
-    pub fn name(&self) -> Option<&str> {
-        find_extension!(self, WorkerExtension::Name).map(String::as_str)
-    }
-
     pub fn has_feature(&self, name: &str) -> bool {
         self.features().iter().any(|feature| feature == name)
     }

@@ -3,7 +3,7 @@
 use crate::apply::Applier;
 use crate::basics::felt::Felt;
 use crate::command::{Applied, Rejection, Reply};
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::money::vault::{Payee, Share};
 use crate::{Job, JobId, Price, WorkerId};
 
@@ -19,7 +19,7 @@ const SHARES_MAX: usize = 500_000;
 impl Job {
     /// Does nothing unless a deposit pays for the job.
     pub(in crate::apply) fn record_payee(&mut self, worker: WorkerId, address: Option<Felt>) {
-        let Some((known, address)) = find_extension!(self.spec, Payees).zip(address) else { return };
+        let Some((known, address)) = self.spec.payees().zip(address) else { return };
         let others = known.iter().copied().filter(|(other, _)| *other != worker);
         let payees = [(worker, address)].into_iter().chain(others).take(PAYEES_OF_JOB_MAX).collect();
         self.spec.set_extension(JobExtension::Payees(payees));

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{NAME_MAX, Place};
 use crate::jobs::dependencies::ParentOutput;
-use crate::jobs::extension::find_extension;
 use crate::{Digest, Job, JobId, JobSpec, JobState, State, Timestamp};
 
 /// Most stages that a job notes.
@@ -42,15 +41,11 @@ impl Stage {
 }
 
 impl JobSpec {
-    pub fn stages(&self) -> &[Stage] {
-        find_extension!(self, Stages).map_or(&[], |all| all)
-    }
-
     /// The parents that had failed when the job was released. Below level 7, only those with outputs are known.
     pub fn lacking_parents(&self) -> impl Iterator<Item = JobId> {
         let outputs = self.output_parents().zip(self.parent_outputs().unwrap_or_default());
         let missing = outputs.filter(|(_, output)| **output == ParentOutput::MISSING).map(|(parent, _)| parent);
-        missing.chain(find_extension!(self, FailedParents).into_iter().flatten().copied())
+        missing.chain(self.failed_parents().iter().copied())
     }
 }
 

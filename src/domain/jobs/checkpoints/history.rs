@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::Checkpoint;
 use crate::files::FileRef;
 use crate::jobs::attempt_end::EARLY_MS;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Cause;
 use crate::{Job, JobSpec, JobState, Timestamp, WorkerId};
 
@@ -87,10 +87,6 @@ impl Notes {
 }
 
 impl JobSpec {
-    pub fn save_notes(&self) -> Option<&Notes> {
-        find_extension!(self, SaveNotes).map(AsRef::as_ref)
-    }
-
     pub(crate) fn change_notes(&mut self, change: impl FnOnce(&mut Notes)) {
         // Under the earlier rules, the saves before the last one of each attempt were dropped.
         let first = || Notes { has_older: self.checkpoints().iter().any(|it| it.number > 1), ..Notes::default() };

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::files::{Copies, FileRef};
 use crate::jobs::checkpoints::Content;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::{Digest, Job, JobId, JobSpec, Timestamp, WorkerId};
 
 /// Bounds the record of a job. A worker keeps a further one until its owner removes it.
@@ -92,11 +92,6 @@ impl LastSave {
 }
 
 impl JobSpec {
-    /// In the order of the attempts.
-    pub fn last_saves(&self) -> &[LastSave] {
-        find_extension!(self, LastSaves).map_or(&[], |all| all)
-    }
-
     pub fn last_save(&self, attempt: u32) -> Option<&LastSave> {
         self.last_saves().iter().find(|save| save.offer.attempt == attempt)
     }

@@ -10,7 +10,6 @@
 use super::last_save::Place;
 use crate::files::{FileKey, FileRef};
 use crate::jobs::dependencies::{PARENT_LOST, ParentOutput};
-use crate::jobs::extension::find_extension;
 use crate::{Job, JobId, JobSpec, State};
 
 /// The code of a run's error if it may not get the files.
@@ -30,10 +29,6 @@ pub enum Start {
 }
 
 impl JobSpec {
-    pub fn starts_from(&self) -> Option<JobId> {
-        find_extension!(self, StartsFrom).copied()
-    }
-
     /// The archive to start from, if it is so small that the earlier run's job has it.
     pub fn inline_start(&self) -> Option<(JobId, FileRef)> {
         let earlier = self.starts_from()?;

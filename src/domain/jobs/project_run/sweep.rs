@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::files::Owner;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::{Digest, Job, JobId, JobSpec, JobState, State};
 
 /// In bytes. The name is also a tag.
@@ -68,13 +68,9 @@ impl Tally {
 }
 
 impl JobSpec {
-    pub fn sweep(&self) -> Option<&Sweep> {
-        find_extension!(self, Sweep).map(AsRef::as_ref)
-    }
-
     /// Removes the tally that other runs have passed to this one.
     pub(crate) fn take_tally(&mut self) -> Tally {
-        let passed = find_extension!(self, SweepTally).copied();
+        let passed = self.sweep_tally();
         if passed.is_some() {
             self.remove_extensions(|extension| matches!(extension, JobExtension::SweepTally(_)));
         }

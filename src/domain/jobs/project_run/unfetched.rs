@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 
 use super::last_save::{self, LastSave, Need, Offer, Place};
 use crate::files::{FileError, FileKey, FileRef, Owner};
-use crate::jobs::extension::{JobExtension, find_extension};
 use crate::workers::worker::Liveness;
 use crate::{Digest, Job, JobId, JobSpec, State, WorkerId};
 
@@ -41,16 +40,12 @@ pub enum Release {
 }
 
 impl JobSpec {
-    pub fn confirms_fetch(&self) -> bool {
-        self.extensions.contains(&JobExtension::ConfirmsFetch)
-    }
-
     pub fn are_files_removed(&self) -> bool {
-        find_extension!(self, FilesReleased) == Some(&Release::Removed)
+        self.files_released() == Some(&Release::Removed)
     }
 
     pub(crate) fn has_fetched(&self, sha256: Digest) -> bool {
-        matches!(find_extension!(self, FilesReleased), Some(Release::Fetched(all)) if all.contains(&sha256))
+        matches!(self.files_released(), Some(Release::Fetched(all)) if all.contains(&sha256))
     }
 }
 
@@ -66,7 +61,7 @@ impl Job {
 
     /// Whether the client has confirmed every archive of the run, or has given them up.
     pub fn is_released(&self) -> bool {
-        match find_extension!(self.spec, FilesReleased) {
+        match self.spec.files_released() {
             None => false,
             Some(Release::Removed) => true,
             Some(Release::Fetched(all)) => self.archives().all(|file| all.contains(&file.sha256)),

@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Books;
 use crate::basics::felt::Felt;
-use crate::jobs::extension::JobExtension;
-use crate::{Digest, JobSpec, Price, State, Timestamp, WorkerId};
+use crate::{Digest, Price, State, Timestamp, WorkerId};
 
 /// Further payees are not listed, and their earnings are [unassigned](Books::unassigned).
 pub const PAYEES_MAX: usize = 100_000;
@@ -101,13 +100,6 @@ impl FromStr for Payee {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let payee = text.parse().map(Self::Address).ok().or_else(|| text.parse().map(Self::Worker).ok());
         payee.ok_or("a payee is a payout address, or the whole id of a worker without one")
-    }
-}
-
-impl JobSpec {
-    /// Whether credit pays for the job, and the books list its bill as owed to its workers.
-    pub fn is_paid_from_credit(&self) -> bool {
-        self.extensions.contains(&JobExtension::FromCredit)
     }
 }
 

@@ -2,15 +2,10 @@
 
 use super::cost_of_checks;
 use crate::access::ClientId;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::{Job, JobSpec, Price};
 
 impl JobSpec {
-    /// The client whose balance pays for the job.
-    pub fn prepaid_by(&self) -> Option<ClientId> {
-        find_extension!(self, Prepaid).copied()
-    }
-
     /// As [`Self::prepaid_by`], except for the check of a lot, which its fund pays for.
     pub fn reserves_from(&self) -> Option<ClientId> {
         self.prepaid_by().filter(|_| self.check_of().is_none() || self.repeats_for().is_some())

@@ -4,7 +4,7 @@ use super::{Deposit, Share, Terms, Vault, VaultId};
 use crate::access::ClientId;
 use crate::basics::feature_level::Rule;
 use crate::basics::felt::Felt;
-use crate::jobs::extension::{JobExtension, find_extension};
+use crate::jobs::extension::JobExtension;
 use crate::{JobSpec, Price, State, Timestamp, WorkerId};
 
 /// Why no prepaid job is awarded, whatever its client has.
@@ -55,7 +55,7 @@ pub struct Figures {
 impl JobSpec {
     /// Whether a deposit in the vault pays for the job.
     pub fn is_backed(&self) -> bool {
-        find_extension!(self, Payees).is_some()
+        self.payees().is_some()
     }
 
     /// Whether the job's workers are paid on chain, from its escrow or from a deposit.
@@ -65,7 +65,7 @@ impl JobSpec {
 
     /// The payout address that the worker had at its last award of this job.
     pub(crate) fn payee_of(&self, worker: WorkerId) -> Option<Felt> {
-        find_extension!(self, Payees)?.iter().find(|(known, _)| *known == worker).map(|(_, payee)| *payee)
+        self.payees()?.iter().find(|(known, _)| *known == worker).map(|(_, payee)| *payee)
     }
 
     /// Notes what pays for a prepaid job. `backing` is that of [`State::backing`].
