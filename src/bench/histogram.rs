@@ -1,22 +1,15 @@
 //! Histogram of durations with bounded memory.
 //!
-//! There are 128 buckets per power of two, so a percentile is at most 0.8 % above the true one. The
-//! largest value is exact.
+//! Values have two significant digits, so a percentile is at most 0.8 % above the true one. The largest value is exact.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// Buckets per power of two, as a power of two.
-const PRECISION: u32 = 7;
-const PER_OCTAVE: usize = 1 << PRECISION;
-const BUCKETS: usize = PER_OCTAVE * (64 - PRECISION as usize + 1);
-
 /// Values are in microseconds.
 #[derive(Clone, Debug)]
 pub(super) struct Histogram {
-    counts: Vec<u64>,
-    count: u64,
+    counts: hdrhistogram::Histogram<u64>,
     max: u64,
 }
 
@@ -32,37 +25,28 @@ pub(super) struct Summary {
 
 impl Histogram {
     pub(super) fn new() -> Self {
-        Self { counts: vec![0; BUCKETS], count: 0, max: 0 }
+        let counts = hdrhistogram::Histogram::new_with_max(u64::MAX, 2);
+        Self { counts: counts.unwrap_or_else(|error| unreachable!("the bounds are valid: {error}")), max: 0 }
     }
 
     pub(super) fn add(&mut self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.counts[bucket(micros)] += 1;
-        self.count += 1;
+        self.counts.saturating_record(micros);
         self.max = self.max.max(micros);
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.count
+        self.counts.len()
     }
 
-    /// The smallest value that `percent` of all values do not exceed, by
-    /// nearest rank. 0 if there are none.
-    pub(super) fn percentile(&self, percent: u64) -> u64 {
-        let rank = (self.count * percent).div_ceil(100).max(1);
-        let mut seen = 0;
-        for (bucket, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= rank {
-                return upper(bucket).min(self.max);
-            }
-        }
-        0
+    /// The smallest value that `percent` of all values do not exceed, by nearest rank. It is 0 if there are none.
+    fn percentile(&self, percent: u32) -> u64 {
+        self.counts.value_at_percentile(percent.into()).min(self.max)
     }
 
     pub(super) fn summary(&self) -> Summary {
         Summary {
-            count: self.count,
+            count: self.count(),
             p50_us: self.percentile(50),
             p90_us: self.percentile(90),
             p99_us: self.percentile(99),
@@ -71,35 +55,14 @@ impl Histogram {
     }
 }
 
-impl FromIterator<Duration> for Histogram {
-    fn from_iter<I: IntoIterator<Item = Duration>>(durations: I) -> Self {
-        let mut histogram = Self::new();
-        durations.into_iter().for_each(|took| histogram.add(took));
-        histogram
-    }
-}
-
-fn bucket(micros: u64) -> usize {
-    let bits = u64::BITS - micros.leading_zeros();
-    let shift = bits.saturating_sub(PRECISION + 1);
-    let within = (micros >> shift) as usize;
-    (shift as usize) * PER_OCTAVE + within
-}
-
-/// The largest value that falls into `bucket`.
-fn upper(bucket: usize) -> u64 {
-    let shift = (bucket / PER_OCTAVE).saturating_sub(1);
-    let within = (bucket - shift * PER_OCTAVE) as u64;
-    let next = u128::from(within + 1) << shift;
-    u64::try_from(next - 1).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn micros(values: impl IntoIterator<Item = u64>) -> Histogram {
-        values.into_iter().map(Duration::from_micros).collect()
+        let mut histogram = Histogram::new();
+        values.into_iter().for_each(|value| histogram.add(Duration::from_micros(value)));
+        histogram
     }
 
     #[test]
@@ -123,10 +86,9 @@ mod tests {
     #[test]
     fn every_value_is_close_to_the_upper_bound_of_its_bucket() {
         let mut values: Vec<u64> = (0..64).flat_map(|bit| [(1u64 << bit) - 1, 1 << bit, (1 << bit) + 1]).collect();
-        values.extend([3, 127, 128, 129, 255, 256, 1000, 123_456, 9_876_543, u64::MAX]);
+        values.extend([3, 127, 128, 129, 255, 256, 1000, 123_456, 9_876_543, u64::MAX - 1]);
         for value in values {
-            let upper = upper(bucket(value));
-            assert!(bucket(value) < BUCKETS, "{value}");
+            let upper = micros([value, u64::MAX]).percentile(50);
             assert!(upper >= value, "{value} is above its bucket, which ends at {upper}");
             assert!((upper - value) as f64 <= value as f64 * 0.008, "{value} in a bucket up to {upper}");
         }

@@ -2,9 +2,9 @@
 //!
 //! A value that can not be read is left out rather than shown as zero.
 
-use std::fs;
-
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use procfs_core::FromRead as _;
+use procfs_core::process::{Stat, Status};
 
 /// The unit of times in `/proc`, fixed for programs on Linux whatever the kernel's own tick.
 const TICKS_PER_SEC: f64 = 100.0;
@@ -21,16 +21,15 @@ pub(super) struct Process {
 
 impl Process {
     pub fn read() -> Self {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        let limits = fs::read_to_string("/proc/self/limits").unwrap_or_default();
+        let stat = Stat::from_file("/proc/self/stat").ok();
+        let status = Status::from_file("/proc/self/status").ok();
         Self {
-            cpu_secs: cpu_secs(&stat),
-            resident_bytes: kib(&status, "VmRSS:"),
-            virtual_bytes: kib(&status, "VmSize:"),
-            threads: word_after(&status, "Threads:", 0),
-            open_fds: fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as u64),
-            max_fds: word_after(&limits, "Max open files", 0),
+            cpu_secs: stat.map(|stat| (stat.utime + stat.stime) as f64 / TICKS_PER_SEC),
+            resident_bytes: status.as_ref().and_then(|status| Some(status.vmrss? * 1024)),
+            virtual_bytes: status.as_ref().and_then(|status| Some(status.vmsize? * 1024)),
+            threads: status.map(|status| status.threads),
+            open_fds: std::fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as u64),
+            max_fds: getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft),
         }
     }
 }
@@ -46,35 +45,9 @@ pub fn raise_file_limit(wanted: u64) {
     }
 }
 
-fn kib(status: &str, key: &str) -> Option<u64> {
-    word_after(status, key, 0).map(|kib| kib * 1024)
-}
-
-/// The `n`-th word behind `key`, as a number.
-fn word_after(text: &str, key: &str, n: usize) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(key))?;
-    line.split_whitespace().nth(n)?.parse().ok()
-}
-
-/// User and system time: fields 14 and 15, counted behind the command's name,
-/// which may itself hold spaces and brackets.
-fn cpu_secs(stat: &str) -> Option<f64> {
-    let (_, fields) = stat.rsplit_once(')')?;
-    let mut fields = fields.split_whitespace().skip(11);
-    let user: f64 = fields.next()?.parse().ok()?;
-    let system: f64 = fields.next()?.parse().ok()?;
-    Some((user + system) / TICKS_PER_SEC)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_command_name_does_not_shift_the_fields() {
-        let stat = "7 (a) b (c) R 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 9";
-        assert_eq!(cpu_secs(stat), Some(2.0));
-    }
 
     #[test]
     fn this_process_has_memory_and_files() {
