@@ -47,7 +47,6 @@ mod proposal;
 mod proposal_queue;
 mod propose;
 mod raft_messages;
-mod rate_limit;
 mod recovery;
 mod rpc_server;
 mod snapshot;

@@ -6,12 +6,12 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ciro_base::clock;
+use ciro_base::pace::Bandwidth;
 use ciro_domain::NodeId;
 use ciro_mesh::{self as mesh, Lane};
 
 use super::handshake::Peers;
 use super::messages::{self, Frame};
-use super::rate_limit::RateLimiter;
 use super::trackers::snapshots::{Sends, Snapshots};
 use super::transport::{Failure, Transport};
 
@@ -25,15 +25,15 @@ pub(super) struct Link {
     peers: Arc<Peers>,
     /// Whether snapshots can be written and sent.
     pub snapshots: Arc<Snapshots>,
-    /// Bandwidth limit for snapshots and segments.
-    pub pace: Arc<RateLimiter>,
+    /// The limit for all snapshots and segments that this node sends and fetches, so that they do not delay log entries.
+    pub pace: Arc<Bandwidth>,
     pub sends: Arc<Sends>,
     /// Entries before this index are no longer replicated: a member that lacks them gets a snapshot.
     pub log_from: Arc<AtomicU64>,
 }
 
 impl Link {
-    pub fn new(transport: Arc<dyn Transport>, peers: Arc<Peers>, snapshots: Arc<Snapshots>, pace: RateLimiter) -> Self {
+    pub fn new(transport: Arc<dyn Transport>, peers: Arc<Peers>, snapshots: Arc<Snapshots>, pace: Bandwidth) -> Self {
         let (pace, sends, log_from) = (Arc::new(pace), Arc::default(), Arc::default());
         Self { transport, peers, snapshots, pace, sends, log_from }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_base::clock;
+use ciro_base::pace::Bandwidth;
 use ciro_base::tasks::Tasks;
 use ciro_base::telemetry::start_phase;
 use ciro_domain::{NodeId, State};
@@ -23,7 +24,6 @@ use super::log_store::LogStore;
 use super::membership::initial_members;
 use super::membership::join_request::JOIN_REQUESTS_MAX;
 use super::network::Factory;
-use super::rate_limit::RateLimiter;
 use super::snapshot::Directory;
 use super::snapshot::receiver::Receiver;
 use super::state_machine::{Machine, Node};
@@ -62,7 +62,7 @@ pub(super) async fn open(
     let newest_level = options.newest_level;
     let peers = Arc::new(Peers::open(&store, node, newest_level, failure.clone())?);
     let snapshots = Arc::new(Snapshots::default());
-    let pace = RateLimiter::new(options.snapshot_bytes_per_sec);
+    let pace = Bandwidth::new(options.snapshot_bytes_per_sec);
     let link = Link::new(transport.clone(), peers.clone(), snapshots.clone(), pace);
 
     let (opened, noted, group) = (store.clone(), snapshots.clone(), tasks.clone());

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ciro_base::clock;
+use ciro_base::pace::{Pace, Rate};
 use ciro_base::tasks::Tasks;
 use ciro_domain::PeerId;
 use futures::future::{Either, select};
@@ -29,7 +30,6 @@ use super::frame::{self, Head, Kind};
 use super::pipe::Pipes;
 use super::shared::Shared;
 use super::streams::{Inbound, Purpose};
-use super::token_bucket::Bucket;
 
 /// Requests of one lane that wait for the reader of the inbox.
 const LANE_QUEUE: usize = 256;
@@ -43,13 +43,13 @@ const STREAMS_PER_PEER: usize = 2;
 
 /// A worker's requests per second and stream; beyond this they are read more slowly. One request holds hundreds of
 /// reports.
-const WORKER_RATE: f64 = 500.0;
-const WORKER_BURST: f64 = 1_000.0;
+const WORKER_RATE: u32 = 500;
+const WORKER_BURST: u32 = 1_000;
 
 /// The same for nodes that want to join, which send one request at a time. Beyond this the stream is closed: read more
 /// slowly, it would keep unread data in memory.
-const JOIN_RATE: f64 = 5.0;
-const JOIN_BURST: f64 = 10.0;
+const JOIN_RATE: u32 = 5;
+const JOIN_BURST: u32 = 10;
 
 /// The refusal when the queue is full. A retry may succeed.
 pub const BUSY: &str = "busy";
@@ -273,8 +273,11 @@ impl Server {
     ) -> io::Result<()> {
         let permits = Arc::new(Semaphore::new(in_flight));
         let limit = self.shared.frame_max(self.lane);
-        let burst = if self.lane == Lane::Join { JOIN_BURST } else { WORKER_BURST };
-        let mut bucket = Bucket::full(burst, clock::instant());
+        let rate = match self.lane {
+            Lane::Join => Rate::per_second(JOIN_RATE, JOIN_BURST),
+            _ => Rate::per_second(WORKER_RATE, WORKER_BURST),
+        };
+        let mut pace = Pace::new(clock::instant());
         loop {
             let Ok(permit) = permits.clone().acquire_owned().await else { return Ok(()) };
             let Some(head) = frame::read_head(&mut reader, limit).await? else { return Ok(()) };
@@ -282,8 +285,8 @@ impl Server {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             match self.lane {
-                Lane::Worker => tokio::time::sleep(bucket.delay(clock::instant(), WORKER_RATE, burst)).await,
-                Lane::Join if !bucket.take(clock::instant(), JOIN_RATE, burst) => {
+                Lane::Worker => tokio::time::sleep(pace.charge(rate, clock::instant())).await,
+                Lane::Join if pace.admit(rate, clock::instant()).is_err() => {
                     self.offend("join_rate");
                     return Ok(());
                 }

@@ -40,7 +40,6 @@ mod streams;
 mod tcp_counts;
 #[cfg(test)]
 mod tests;
-mod token_bucket;
 mod transports;
 
 pub use addresses::{is_loopback, is_public};

@@ -3,16 +3,16 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use ciro_base::pace::{Pace, Rate};
 use ciro_domain::PeerId;
 
 use super::shared::Shared;
-use super::token_bucket::Bucket;
 use super::{Role, Topic};
 
-/// Publishers with a token bucket. Beyond this idle ones are removed.
+/// The most publishers whose pace is known. Beyond this, idle ones are removed.
 const SOURCES_MAX: usize = 40_000;
 
-/// After this idle time a bucket is full again and can be removed.
+/// A publisher can be removed after this idle time.
 const QUIET: Duration = Duration::from_secs(5);
 
 const CLEAR_EVERY: Duration = Duration::from_secs(1);
@@ -21,10 +21,10 @@ const CLEAR_EVERY: Duration = Duration::from_secs(1);
 ///
 /// A busy cluster sends several announcements per tick, and a worker answers each of them: both limits allow for the
 /// shortest tick and for messages that gather during a pause.
-fn allowance(topic: Topic) -> (f64, f64) {
+fn allowance(topic: Topic) -> Rate {
     match topic {
-        Topic::Announcements | Topic::Bids => (1_000.0, 2_000.0),
-        Topic::Heartbeats => (5.0, 20.0),
+        Topic::Announcements | Topic::Bids => Rate::per_second(1_000, 2_000),
+        Topic::Heartbeats => Rate::per_second(5, 20),
     }
 }
 
@@ -35,10 +35,10 @@ pub(super) fn excess(shared: &Shared, from: PeerId, messages: usize, now: Instan
     if shared.is_coordinator(from) || shared.is_newcomer() {
         return 0;
     }
-    let (rate, burst) = allowance(Topic::Bids);
+    let rate = allowance(Topic::Bids);
     let over = shared.update(from, |record| {
-        let bucket = record.gossip.get_or_insert_with(|| Bucket::full(burst, now));
-        (0..messages).filter(|_| !bucket.take(now, rate, burst)).count()
+        let pace = record.gossip.get_or_insert(Pace::new(now));
+        (0..messages).filter(|_| pace.admit(rate, now).is_err()).count()
     });
     over.unwrap_or(0)
 }
@@ -57,8 +57,8 @@ pub(super) enum Admission {
 /// Decides which gossip messages reach the inbox.
 #[derive(Default)]
 pub(super) struct GossipLimiter {
-    buckets: HashMap<(PeerId, Topic), Bucket>,
-    /// When idle buckets were last removed.
+    paces: HashMap<(PeerId, Topic), Pace>,
+    /// When idle publishers were last removed.
     cleared: Option<Instant>,
 }
 
@@ -95,24 +95,23 @@ impl GossipLimiter {
             return Admission::Unclear;
         }
         let payer = if trusted { source } else { from };
-        let (rate, burst) = allowance(topic);
-        let full = self.buckets.len() >= SOURCES_MAX && !self.buckets.contains_key(&(payer, topic));
+        let full = self.paces.len() >= SOURCES_MAX && !self.paces.contains_key(&(payer, topic));
         if full && !self.make_room(now) {
             return Admission::Unclear;
         }
-        let bucket = self.buckets.entry((payer, topic)).or_insert_with(|| Bucket::full(burst, now));
-        if bucket.take(now, rate, burst) { Admission::Pass } else { Admission::OverRate(payer) }
+        let pace = self.paces.entry((payer, topic)).or_insert(Pace::new(now));
+        if pace.admit(allowance(topic), now).is_ok() { Admission::Pass } else { Admission::OverRate(payer) }
     }
 
-    /// Removes idle buckets; false if there is still no room. Runs at most once a second: a flood under ever new ids
+    /// Removes idle publishers; false if there is still no room. Runs at most once a second: a flood under ever new ids
     /// must not cause a full scan for each message.
     fn make_room(&mut self, now: Instant) -> bool {
         if self.cleared.is_some_and(|at| now.saturating_duration_since(at) < CLEAR_EVERY) {
             return false;
         }
         self.cleared = Some(now);
-        self.buckets.retain(|_, bucket| now.saturating_duration_since(bucket.at) < QUIET);
-        self.buckets.len() < SOURCES_MAX
+        self.paces.retain(|_, pace| pace.idle_time(now) < QUIET);
+        self.paces.len() < SOURCES_MAX
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use ciro_base::clock;
+use ciro_base::pace::Pace;
 use ciro_base::soft_state::ProcessHistory;
 use ciro_base::telemetry::metrics;
 use ciro_domain::{PeerId, Timestamp};
@@ -19,7 +20,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use super::address_book::with_peer;
 use super::counters::{LaneCounters, TopicCounters, read};
 use super::distance::{Pings, network_time};
-use super::token_bucket::Bucket;
 use super::{Lane, PeerView, Role, Stats, Topic, addresses};
 
 /// Up to so many connections get large windows and frequent pings.
@@ -77,7 +77,7 @@ pub(super) struct Record {
     pub closed_at: Option<Instant>,
     pub gossip_score: f64,
     /// Rate of the gossip that the peer sends.
-    pub gossip: Option<Bucket>,
+    pub gossip: Option<Pace>,
     /// When a message showed last that the peer is a registered worker.
     useful: Option<Instant>,
     offences: u64,

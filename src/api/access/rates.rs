@@ -7,15 +7,12 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use ciro_base::pace::Pace;
+use ciro_base::pace::{Pace, Rate};
 use ciro_domain::access::TokenId;
 use parking_lot::Mutex;
 
 /// Callers remembered. Beyond this, all are forgotten, so that memory stays limited.
 const CALLERS_MAX: usize = 100_000;
-
-/// Size of a bucket: the calls of this much time may arrive at once.
-const BURST: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Key {
@@ -44,7 +41,7 @@ impl Rates {
         if callers.len() >= CALLERS_MAX {
             callers.clear();
         }
-        callers.entry(key).or_insert(Pace::new(now)).admit(BURST / rate.max(1), BURST, now)
+        callers.entry(key).or_insert(Pace::new(now)).admit(Rate::per_second(rate, rate), now)
     }
 }
 
@@ -53,6 +50,8 @@ mod tests {
     use ciro_base::clock;
 
     use super::*;
+
+    const BURST: Duration = Duration::from_secs(1);
 
     #[test]
     fn a_caller_gets_its_rate_and_one_second_in_advance() {
