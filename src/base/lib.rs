@@ -8,6 +8,7 @@ pub mod clock;
 pub mod egress;
 pub mod files;
 pub mod hash;
+pub mod layers;
 pub mod model;
 pub mod operator_files;
 pub mod pace;

@@ -1,9 +1,9 @@
-//! Merges the sources of the configuration, and records the origin of each value.
+//! Reads the node's [layers] of configuration, and checks each setting against the table of keys.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 
+use ciro_base::layers::{self, Layers, Origin, Setting};
 use ciro_base::operator_files;
 use ciro_base::secret::redacted;
 use ciro_base::text_input::{self, line_of};
@@ -26,99 +26,57 @@ pub struct Sources {
     pub flags: Vec<(String, String)>,
 }
 
-/// The source of a value.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
-    Default,
-    File { path: PathBuf, line: usize },
-    Variable(String),
-    Flag(String),
-}
-
-impl fmt::Display for Origin {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Default => f.write_str("default"),
-            Self::File { path, line } => write!(f, "{}:{line}", path.display()),
-            Self::Variable(name) => write!(f, "variable {name}"),
-            Self::Flag(flag) => write!(f, "flag {flag}"),
-        }
-    }
-}
-
 /// Every key's value and origin.
 #[derive(Clone, Debug)]
-pub struct Layered {
-    values: BTreeMap<&'static str, (Value, Origin)>,
-}
-
-/// A setting before its validation.
-struct RawSetting {
-    path: String,
-    /// Of a variable or flag always a text.
-    value: Value,
-    origin: Origin,
-}
+pub struct Layered(Layers);
 
 impl Layered {
     /// # Errors
     ///
     /// All settings that are unreadable, unknown or out of range.
     pub(super) fn read(sources: &Sources) -> Result<Self, Error> {
-        let mut said = match &sources.file {
+        let mut settings = match &sources.file {
             Some(path) => read_file(path).map_err(|problem| Error(vec![problem]))?,
             None => vec![],
         };
-        said.extend(variables(&sources.variables));
-        said.extend(flags(sources));
+        settings.extend(layers::variables("CIRO__", sources.variables.clone()));
+        settings.extend(flags(sources));
 
         let mut problems = vec![];
-        let mut values = BTreeMap::new();
-        for RawSetting { path, value, origin } in said {
-            match accept(&path, &value, &origin) {
-                Ok((key, value)) => {
-                    values.insert(key.path, (value, origin));
-                }
+        let mut layers = Layers::default();
+        for setting in settings {
+            match accept(&setting.key(), &setting.value, &setting.origin) {
+                Ok((key, value)) => _ = layers.set(&Setting::new(key.path, value, setting.origin)),
                 Err(problem) => problems.push(problem),
             }
         }
         if !problems.is_empty() {
             return Err(Error(problems));
         }
-        let environment = environment_of(&values);
+        let environment = layers.value("environment").and_then(|value| value.as_str()?.parse().ok());
         for key in keys() {
-            values.entry(key.path).or_insert_with(|| (key.default_in(environment), Origin::Default));
+            if layers.value(key.path).is_none() {
+                layers.set(&Setting::new(key.path, key.default_in(environment.unwrap_or_default()), Origin::Default));
+            }
         }
-        Ok(Self { values })
+        Ok(Self(layers))
     }
 
-    pub(super) fn to_table(&self) -> Table {
-        let mut table = Table::new();
-        for key in keys() {
-            let Some((value, _)) = self.values.get(key.path) else { continue };
-            let target = if key.section().is_empty() {
-                &mut table
-            } else {
-                let section = table.entry(key.section()).or_insert_with(|| Value::Table(Table::new()));
-                let Value::Table(section) = section else { continue };
-                section
-            };
-            target.insert(key.name().to_owned(), value.clone());
-        }
-        table
+    pub(super) fn table(&self) -> &Table {
+        &self.0.table
     }
 
     pub(super) fn value(&self, path: &str) -> Option<&Value> {
-        self.values.get(path).map(|(value, _)| value)
+        self.0.value(path)
     }
 
     /// Whether any value comes from the file.
     pub fn uses_file(&self) -> bool {
-        self.values.values().any(|(_, origin)| matches!(origin, Origin::File { .. }))
+        self.0.origins.values().any(|origin| matches!(origin, Origin::File { .. }))
     }
 
     pub fn origin(&self, path: &str) -> Origin {
-        self.values.get(path).map_or(Origin::Default, |(_, origin)| origin.clone())
+        self.0.origins.get(path).cloned().unwrap_or(Origin::Default)
     }
 
     /// The whole configuration as TOML, without credentials, with the origin of each value.
@@ -126,19 +84,15 @@ impl Layered {
         let mut text = String::new();
         let mut section = "";
         for key in keys() {
-            let Some((value, origin)) = self.values.get(key.path) else { continue };
+            let Some(value) = self.value(key.path) else { continue };
             if key.section() != section {
                 section = key.section();
                 text += &format!("\n[{section}]\n");
             }
-            text += &format!("{} = {}  # {origin}\n", key.name(), shown(key, value));
+            text += &format!("{} = {}  # {}\n", key.name(), shown(key, value), self.origin(key.path));
         }
         text
     }
-}
-
-fn environment_of(values: &BTreeMap<&'static str, (Value, Origin)>) -> Environment {
-    values.get("environment").and_then(|(value, _)| value.as_str()?.parse().ok()).unwrap_or_default()
 }
 
 fn shown(key: &Key, value: &Value) -> String {
@@ -152,7 +106,7 @@ fn shown(key: &Key, value: &Value) -> String {
     }
 }
 
-fn read_file(path: &Path) -> Result<Vec<RawSetting>, String> {
+fn read_file(path: &Path) -> Result<Vec<Setting>, String> {
     let shown = path.display();
     let bytes = operator_files::read(path).map_err(|error| {
         format!("{shown}: cannot be read: {error}; `ciro-coordinator generate-config` writes an example")
@@ -163,14 +117,11 @@ fn read_file(path: &Path) -> Result<Vec<RawSetting>, String> {
     if let Ok(spans) = DeTable::parse(&source) {
         note_lines("", spans.get_ref(), &source, &mut lines);
     }
-    let mut said = vec![];
-    flatten("", &table, &mut |key, value| {
-        let line = lines.get(&key).copied().unwrap_or(1);
-        let origin = Origin::File { path: path.to_owned(), line };
-        said.push((line, RawSetting { path: key, value: value.clone(), origin }));
-    });
-    said.sort_by_key(|(line, _)| *line);
-    Ok(said.into_iter().map(|(_, said)| said).collect())
+    let mut values = vec![];
+    flatten("", &table, &mut |key, value| values.push((lines.get(&key).copied().unwrap_or(1), key, value.clone())));
+    values.sort_by_key(|(line, _, _)| *line);
+    let origin = |line| Origin::File { path: path.to_owned(), line };
+    Ok(values.into_iter().map(|(line, key, value)| Setting::new(&key, value, origin(line))).collect())
 }
 
 fn join(parent: &str, key: &str) -> String {
@@ -202,36 +153,15 @@ fn is_section(path: &str) -> bool {
     SECTIONS.iter().any(|(name, _)| *name == path)
 }
 
-fn text(text: &str) -> Value {
-    Value::String(text_input::without_line_end(text).to_owned())
-}
-
-/// Settings from variables of the form `CIRO__SECTION__KEY`, sorted by path so that errors have a fixed order.
-fn variables(all: &[(String, String)]) -> Vec<RawSetting> {
-    let mut ours: Vec<RawSetting> = all
-        .iter()
-        .filter_map(|(name, value)| {
-            let path = name.strip_prefix("CIRO__")?.to_lowercase().replace("__", ".");
-            let origin = Origin::Variable(name.clone());
-            Some(RawSetting { path, value: text(value), origin })
-        })
-        .collect();
-    ours.sort_by(|a, b| a.path.cmp(&b.path));
-    ours
-}
-
-fn flags(sources: &Sources) -> Vec<RawSetting> {
-    let environment = sources.environment.map(|environment| RawSetting {
-        path: "environment".to_owned(),
-        value: text(environment.as_str()),
-        origin: Origin::Flag("--environment".to_owned()),
-    });
-    let set = sources.flags.iter().map(|(path, value)| RawSetting {
-        path: path.clone(),
-        value: text(value),
-        origin: Origin::Flag(format!("--set {path}")),
-    });
-    environment.into_iter().chain(set).collect()
+fn flags(sources: &Sources) -> Vec<Setting> {
+    let mut settings = vec![];
+    if let Some(environment) = sources.environment {
+        settings.push(Setting::new("environment", environment.as_str(), Origin::Flag("--environment".to_owned())));
+    }
+    for (key, text) in &sources.flags {
+        settings.push(Setting::new(key, text_input::without_line_end(text), Origin::Flag(format!("--set {key}"))));
+    }
+    settings
 }
 
 /// Validates a setting. The error says what is wrong and what is expected.

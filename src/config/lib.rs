@@ -51,11 +51,12 @@ use serde::{Deserialize, Deserializer};
 pub use backup::Backup;
 pub use callbacks::Callbacks;
 pub use chain::{Blockchain, Settlement};
+pub use ciro_base::layers::Origin;
 pub use generate::generate;
 pub use history::History;
 pub use jobs::Jobs;
 pub use kafka::Kafka;
-pub use layers::{Layered, Origin, Sources};
+pub use layers::{Layered, Sources};
 pub use membership::SECRET_MIN as CLUSTER_SECRET_MIN;
 pub use metrics::{Graphite, Metrics};
 pub use options::{JoinTargets, PASSWORD_VARIABLE};
@@ -309,7 +310,7 @@ impl Config {
     /// All problems together.
     pub fn load(sources: &Sources) -> Result<(Self, Layered), Error> {
         let layered = Layered::read(sources)?;
-        let mut config: Self = layered.to_table().try_into().map_err(|error: toml::de::Error| {
+        let mut config: Self = layered.table().clone().try_into().map_err(|error: toml::de::Error| {
             Error(vec![format!("configuration cannot be understood: {}", error.message())])
         })?;
         if config.node.key_file.as_os_str().is_empty() {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::layers::{Layered, Origin};
+use super::Origin;
+use super::layers::Layered;
 use super::schema::keys;
 use super::{Config, access_keys, backup, callbacks, chain, jobs, kafka, membership, rule};
 
@@ -97,7 +98,7 @@ fn members(config: &Config, refuse: &mut impl FnMut(&str, String)) {
 
 fn discovery(config: &Config, layered: &Layered, refuse: &mut impl FnMut(&str, String)) {
     // mdns_enabled is already off here if discovery is off, so this checks the original setting.
-    let wanted = layered.to_table()["network"]["mdns_enabled"].as_bool() == Some(true);
+    let wanted = layered.value("network.mdns_enabled") == Some(&true.into());
     if !wanted || layered.origin("network.mdns_enabled") == Origin::Default {
         return;
     }

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+use ciro_base::layers::{self, Layers, Origin, Setting};
 use ciro_base::{operator_files, text_input};
 
 use ciro_domain::workers::worker::Tee;
@@ -357,7 +358,7 @@ pub struct Layered {
     pub file: File,
     /// Of the file, if there is one.
     pub path: Option<PathBuf>,
-    origins: BTreeMap<String, String>,
+    origins: BTreeMap<String, Origin>,
     base: String,
 }
 
@@ -370,7 +371,7 @@ impl Layered {
     pub fn read(
         path: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
-        flags: Vec<Flag>,
+        flags: Vec<Setting>,
     ) -> Result<Self, Error> {
         let (base, bytes) = match path {
             None => ("built-in example".to_owned(), EXAMPLE.as_bytes().to_vec()),
@@ -392,23 +393,29 @@ impl Layered {
     /// Names the layer, the key, and what is expected.
     pub fn merge(
         base: String,
-        mut table: Table,
+        table: Table,
         environment: impl IntoIterator<Item = (String, String)>,
-        flags: Vec<Flag>,
+        flags: Vec<Setting>,
     ) -> Result<Self, Error> {
-        let mut origins = BTreeMap::new();
         let model = model();
-        for (name, value) in environment {
-            if let Some(path) = name.strip_prefix(ENV_PREFIX) {
-                let path: Vec<String> = path.split("__").map(str::to_lowercase).collect();
-                let value = from_variable(&model, &path, text_input::without_line_end(&value));
-                set(&mut table, &mut origins, &name, path, value)?;
-            }
+        let mut settings = layers::variables(ENV_PREFIX, environment);
+        for Setting { path, value, .. } in &mut settings {
+            *value = from_variable(&model, path, value.as_str().unwrap_or_default());
         }
-        for Flag { name, key, value } in flags {
-            let path = key.split('.').map(str::to_owned).collect();
-            set(&mut table, &mut origins, name, path, value)?;
+        settings.extend(flags);
+
+        let mut layers = Layers { table, ..Layers::default() };
+        for setting in &settings {
+            let detail = if setting.path.len() < 2 {
+                "expected SECTION__KEY, like CIRO_WORKER__LOCATION__REGION"
+            } else if !layers.set(setting) {
+                "its parent is not a section"
+            } else {
+                continue;
+            };
+            return Err(Error::Key { origin: name_of(&setting.origin), key: setting.key(), detail: detail.to_owned() });
         }
+        let Layers { table, origins } = layers;
         let parsed: Result<File, _> = serde_path_to_error::deserialize(typed(&model, "", Value::Table(table)));
         match parsed {
             Ok(file) => Ok(Self { file, path: None, origins, base }),
@@ -440,47 +447,21 @@ pub(super) fn range(
     Err(layered.refuse(key, format!("{value} is not between {} and {}", wanted.start(), wanted.end())))
 }
 
-/// A command line flag that sets a key.
-#[derive(Clone, Debug)]
-pub struct Flag {
-    pub name: &'static str,
-    pub key: &'static str,
-    pub value: Value,
-}
-
-/// Sets `path` to `value`, and records the layer.
-fn set(
-    table: &mut Table,
-    origins: &mut BTreeMap<String, String>,
-    origin: &str,
-    path: Vec<String>,
-    value: Value,
-) -> Result<(), Error> {
-    let key = path.join(".");
-    let refuse = |detail: &str| Error::Key { origin: origin.to_owned(), key: key.clone(), detail: detail.to_owned() };
-    let Some((last, sections)) = path.split_last().filter(|(_, sections)| !sections.is_empty()) else {
-        return Err(refuse("expected SECTION__KEY, like CIRO_WORKER__LOCATION__REGION"));
-    };
-    let mut at = table;
-    for section in sections {
-        let entry = at.entry(section.clone()).or_insert_with(|| Value::Table(Table::new()));
-        at = entry.as_table_mut().ok_or_else(|| refuse("its parent is not a section"))?;
-    }
-    at.insert(last.clone(), value);
-    origins.insert(key, origin.to_owned());
-    Ok(())
-}
-
 /// The layer that set `key`. For an unknown key, the path ends at its section, and only the error message names the
 /// key.
-fn origin_of(origins: &BTreeMap<String, String>, base: &str, key: &str, detail: &str) -> String {
+fn origin_of(origins: &BTreeMap<String, Origin>, base: &str, key: &str, detail: &str) -> String {
+    let without_index = key.split_once('[').map_or(key, |(list, _)| list);
     let unknown = detail.split('`').nth(1).map(|field| format!("{key}.{field}"));
-    let named = |key: &str| origins.get(key).cloned();
-    let above = |key: &str| {
-        let list = key.split_once('[').map_or(key, |(list, _)| list);
-        named(list)
-    };
-    above(key).or_else(|| unknown.and_then(|key| named(&key))).unwrap_or_else(|| base.to_owned())
+    let origin = origins.get(without_index).or_else(|| origins.get(&unknown?));
+    origin.map_or_else(|| base.to_owned(), name_of)
+}
+
+/// The worker's messages name a variable or flag without saying which of the two it is.
+fn name_of(origin: &Origin) -> String {
+    match origin {
+        Origin::Variable(name) | Origin::Flag(name) => name.clone(),
+        other => other.to_string(),
+    }
 }
 
 #[cfg(test)]

@@ -215,24 +215,18 @@ impl Crowd {
 
 #[cfg(test)]
 mod tests {
+    use ciro_base::layers::{Origin, Setting};
+
     use super::*;
 
     fn crowd(seed: Option<u64>) -> (tempfile::TempDir, Crowd) {
         let directory = tempfile::tempdir().unwrap();
-        let layered = crate::config::Layered::read(
-            None,
-            [],
-            vec![
-                crate::config::Flag {
-                    name: "--coordinator",
-                    key: "network.coordinators",
-                    value: toml::Value::Array(vec![
-                        format!("/ip4/127.0.0.1/tcp/1/p2p/{}", Identity::from_secret([1; 32]).id()).into(),
-                    ]),
-                },
-                crate::config::Flag { name: "--noop", key: "jobs.noop.builtin", value: "noop".into() },
-            ],
-        );
+        let coordinator = format!("/ip4/127.0.0.1/tcp/1/p2p/{}", Identity::from_secret([1; 32]).id());
+        let flags = vec![
+            Setting::new("network.coordinators", vec![coordinator], Origin::Flag("--coordinator".into())),
+            Setting::new("jobs.noop.builtin", "noop", Origin::Flag("--noop".into())),
+        ];
+        let layered = crate::config::Layered::read(None, [], flags);
         let settings = Settings::check(&layered.unwrap()).unwrap();
         let settings = Settings { data_dir: directory.path().to_owned(), ..settings };
         let plan = SimulationConfig { workers: 3, seed, price_spread: 100, dishonest: None };

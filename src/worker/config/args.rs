@@ -2,12 +2,13 @@
 
 use std::path::PathBuf;
 
+use ciro_base::layers::{Origin, Setting};
 use ciro_base::operator_files;
 use ciro_domain::access::WorkerInvitation;
 use clap::{Parser, Subcommand};
 use toml::Value;
 
-use super::{Flag, LogFormat};
+use super::LogFormat;
 use crate::programs::{rlimits, wasm};
 
 /// Number of bytes that are read of an invitation. One has about 60.
@@ -340,7 +341,7 @@ Examples:
 
 impl Args {
     /// The flags that stand for configuration keys.
-    pub fn flags(&self) -> Vec<Flag> {
+    pub fn flags(&self) -> Vec<Setting> {
         let text = |value: &Option<String>| value.clone().map(Value::String);
         let coordinators = (!self.coordinator.is_empty())
             .then(|| Value::Array(self.coordinator.iter().cloned().map(Value::String).collect()));
@@ -365,7 +366,9 @@ impl Args {
                 (self.noop || self.simulate.workers.is_some()).then(|| Value::String("noop".to_owned())),
             ),
         ];
-        all.into_iter().filter_map(|(name, key, value)| Some(Flag { name, key, value: value? })).collect()
+        all.into_iter()
+            .filter_map(|(name, key, value)| Some(Setting::new(key, value?, Origin::Flag(name.into()))))
+            .collect()
     }
 
     /// The invitation, from the flag, the variable or the file. An empty text is none.
@@ -407,7 +410,7 @@ mod tests {
     fn flags_become_keys() {
         let args =
             Args::parse_from(["ciro-worker", "--coordinator", "a", "--coordinator", "b", "--noop", "--price", "5"]);
-        let keys: Vec<&str> = args.flags().iter().map(|flag| flag.key).collect();
+        let keys: Vec<String> = args.flags().iter().map(Setting::key).collect();
         assert_eq!(keys, ["network.coordinators", "price.default", "jobs.noop.builtin"]);
     }
 

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn read(text: &str, environment: &[(&str, &str)], flags: Vec<Flag>) -> Result<File, String> {
+fn read(text: &str, environment: &[(&str, &str)], flags: Vec<Setting>) -> Result<File, String> {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("worker.toml");
     std::fs::write(&path, text).unwrap();
@@ -15,7 +15,7 @@ fn read(text: &str, environment: &[(&str, &str)], flags: Vec<Flag>) -> Result<Fi
 fn flags_win_over_the_environment_over_the_file_over_defaults() {
     let text = "[location]\nregion = \"file\"\ncountry = \"file\"\n[network]\nname = \"file\"";
     let environment = [("CIRO_WORKER__LOCATION__REGION", "env"), ("CIRO_WORKER__LOCATION__COUNTRY", "env")];
-    let flag = Flag { name: "--region", key: "location.region", value: Value::String("flag".to_owned()) };
+    let flag = Setting::new("location.region", "flag", Origin::Flag("--region".to_owned()));
     let file = read(text, &environment, vec![flag]).unwrap();
     assert_eq!((file.location.region.as_str(), file.location.country.as_str()), ("flag", "env"));
     assert_eq!((file.network.name.as_str(), file.worker.heartbeat_ms), ("file", 1_000));

@@ -1,9 +1,9 @@
 //! The configuration as a whole: its example, and the values that it refuses.
 
+use ciro_base::layers::{Origin, Setting};
 use toml::Value;
 
 use super::*;
-use crate::config::Flag;
 
 const PEER: &str = "12D3KooWAbcLAWuXmArdBZJkAMBKhsKPv8LbgmJd7Ey7a5yyf3pc";
 
@@ -12,7 +12,7 @@ fn check(flags: Vec<(&'static str, Value)>) -> Result<Settings, String> {
     let address = format!("/ip4/127.0.0.1/tcp/4001/p2p/{peer}");
     let mut all = vec![("network.coordinators", Value::Array(vec![Value::String(address)]))];
     all.extend(flags);
-    let flags = all.into_iter().map(|(key, value)| Flag { name: "--flag", key, value }).collect();
+    let flags = all.into_iter().map(|(key, value)| Setting::new(key, value, Origin::Flag("--flag".into()))).collect();
     let layered = Layered::read(None, [], flags).map_err(|error| error.to_string())?;
     Settings::check(&layered).map_err(|error| error.to_string())
 }
