@@ -90,7 +90,7 @@ pub fn stdin() -> io::Result<io::StdinLock<'static>> {
     Ok(io::stdin().lock())
 }
 
-/// Reads a short text in any Unicode encoding, with or without a byte-order mark, and at most `most` bytes of it.
+/// Reads and [decodes](decode) a short text, of at most `most` bytes.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! Text that people type or save: files in any Unicode encoding, and other spellings of values.
+//! Text that people type or save: files in UTF-8 or UTF-16, and other spellings of values.
 //!
 //! The configurations of node and worker and the command line read with these functions, so a spelling means the same
 //! everywhere. Only a spelling with a single meaning is accepted. `1,000` may be one or a thousand, and is refused.
@@ -21,39 +21,38 @@ pub struct SyntaxError {
     pub detail: String,
 }
 
-/// Decodes a file in UTF-8 or UTF-16, with or without a byte-order mark.
+/// Decodes a file. It is UTF-8, unless its byte-order mark says that it is UTF-16.
 ///
 /// # Errors
 ///
-/// The file has another encoding, such as a Windows code page.
+/// The file has another encoding, such as a Windows code page, UTF-32, or UTF-16 without a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxError> {
-    match bytes {
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // The files that are read here begin with an ASCII character.
-        [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes)),
-    }
+    let text = decode_by_mark(bytes)?;
+    let Some(position) = text.find('\0') else { return Ok(text) };
+    let cause = "a zero byte, as in UTF-32 or in UTF-16 without a byte-order mark";
+    Err(SyntaxError { line: line_of(&text, position), detail: format!("the file has {cause}: save it as UTF-8") })
 }
 
-/// A text file in UTF-8 without a byte-order mark. Bytes that [`decode`] refuses stay as they are.
+/// A text file in UTF-8 without a byte-order mark, for formats that permit any bytes. A file that cannot be decoded
+/// stays as it is.
 pub fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    decode(&bytes).map(|text| text.as_bytes().to_vec()).unwrap_or(bytes)
+    decode_by_mark(&bytes).map(|text| text.as_bytes().to_vec()).unwrap_or(bytes)
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<Cow<'_, str>, SyntaxError> {
-    let units = bytes.chunks(2).map(|pair| pair.try_into().map_or(0xdc00, unit));
-    let text: Result<String, _> = char::decode_utf16(units).collect();
+fn decode_by_mark(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxError> {
+    let text = match bytes {
+        [0xff, 0xfe, text @ ..] => String::from_utf16le(text),
+        [0xfe, 0xff, text @ ..] => String::from_utf16be(text),
+        [0xef, 0xbb, 0xbf, text @ ..] | text => return utf8(text),
+    };
     text.map(Cow::Owned).map_err(|_| SyntaxError { line: 1, detail: "not valid UTF-16: save the file as UTF-8".into() })
 }
 
 fn utf8(bytes: &[u8]) -> Result<Cow<'_, str>, SyntaxError> {
-    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-        let (valid, rest) = bytes.split_at(error.valid_up_to());
-        let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-        let byte = rest.first().copied().unwrap_or_default();
-        SyntaxError { line, detail: format!("the byte {byte:#04x} is not UTF-8: save the file as UTF-8") }
+    str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
+        let position = error.valid_up_to();
+        let detail = format!("the byte {:#04x} is not UTF-8: save the file as UTF-8", bytes[position]);
+        SyntaxError { line: line_of(&String::from_utf8_lossy(bytes), position), detail }
     })
 }
 
@@ -236,16 +235,14 @@ mod tests {
 
     const FILE: &str = "# Köln\nname = \"a\"\n";
 
-    fn utf16_file(mark: bool, unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        mark.then_some(0xfeff).into_iter().chain(FILE.encode_utf16()).flat_map(unit).collect()
+    fn utf16_file(unit: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        std::iter::once(0xfeff).chain(FILE.encode_utf16()).flat_map(unit).collect()
     }
 
     #[test]
-    fn a_file_is_the_same_in_every_unicode_encoding() {
+    fn a_file_with_a_byte_order_mark_is_the_same_in_utf8_and_utf16() {
         let marked = format!("\u{feff}{FILE}").into_bytes();
-        let [little, big] =
-            [u16::to_le_bytes, u16::to_be_bytes].map(|unit| (utf16_file(true, unit), utf16_file(false, unit)));
-        for bytes in [FILE.as_bytes().to_vec(), marked, little.0, little.1, big.0, big.1] {
+        for bytes in [FILE.into(), marked, utf16_file(u16::to_le_bytes), utf16_file(u16::to_be_bytes)] {
             assert_eq!(decode(&bytes).unwrap(), FILE, "{bytes:?}");
         }
         assert_eq!(decode(b"").unwrap(), "");
@@ -256,6 +253,11 @@ mod tests {
         let windows = decode(b"a = 1\n# K\xf6ln\n").unwrap_err();
         assert_eq!(windows.to_string(), "line 2: the byte 0xf6 is not UTF-8: save the file as UTF-8");
         assert!(decode(b"\xff\xfea\0b").unwrap_err().detail.contains("UTF-16"), "half a character");
+        let utf32: Vec<u8> = "\u{feff}a".chars().flat_map(|letter| u32::from(letter).to_le_bytes()).collect();
+        for bytes in [b"a\0=\0".as_slice(), b"\0a\0=", &utf32] {
+            let detail = decode(bytes).unwrap_err().detail;
+            assert!(detail.contains("UTF-32 or in UTF-16 without a byte-order mark"), "{detail}");
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@ does not start, and prints what is expected.
 | a list in a variable or in `--set` | `a,b` or `[\"a\", \"b\"]` | the same |
 | show what is in force, without secrets | `start --print-config` | `--print-config` |
 
-A file is TOML in UTF-8 or UTF-16, with or without a byte order mark. Both programs also accept
+A file is TOML in UTF-8, or in UTF-16 with a byte order mark. Both programs also accept
 other spellings of values, wherever they are set. In a file, put a spelling that TOML does not know
 in quotes:
 
