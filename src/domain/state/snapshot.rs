@@ -20,10 +20,10 @@ mod access;
 mod accounts;
 mod batches;
 mod books;
+mod bound_clients;
 mod checks;
 mod files;
 mod ledger;
-mod people;
 mod section;
 mod stream;
 mod subjects;
@@ -85,10 +85,10 @@ const MARKET_VERSION: u32 = 14;
 const BILLS_VERSION: u32 = 15;
 
 /// The format since [`LEVEL_6`]: more extensions, the books, tickets and replaced jobs.
-const OFFERS_VERSION: u32 = 16;
+const LEVEL_6_VERSION: u32 = 16;
 
 /// The format since [`LEVEL_7`]: bound clients, repairs, and lists of batches.
-const PEOPLE_VERSION: u32 = 17;
+const LEVEL_7_VERSION: u32 = 17;
 
 /// The format since [`RUNS`]: more extensions, and the limits of shares.
 const RUNS_VERSION: u32 = 18;
@@ -187,13 +187,13 @@ impl State {
             trust::write_trials(&self.lots, &mut writer)?;
             files::write_parts(&self.files, &mut writer)?;
         }
-        if self.format() >= OFFERS_VERSION {
+        if self.format() >= LEVEL_6_VERSION {
             books::write(self.books(), &mut writer)?;
             access::write_tickets(&self.access, &mut writer)?;
             batches::write_marks(&self.batches, &mut writer)?;
         }
-        if self.format() >= PEOPLE_VERSION {
-            people::write(&self.ledger, &mut writer)?;
+        if self.format() >= LEVEL_7_VERSION {
+            bound_clients::write(&self.ledger, &mut writer)?;
             batches::write_lists(&self.batches, &mut writer)?;
         }
         if self.format() >= RUNS_VERSION {
@@ -211,8 +211,8 @@ impl State {
         match self.level {
             LEVEL_9.. => FORMAT,
             RUNS => RUNS_VERSION,
-            LEVEL_7 => PEOPLE_VERSION,
-            LEVEL_6 => OFFERS_VERSION,
+            LEVEL_7 => LEVEL_7_VERSION,
+            LEVEL_6 => LEVEL_6_VERSION,
             BILLS => BILLS_VERSION,
             MARKET => MARKET_VERSION,
             EXTENSIONS => FILES_VERSION,
@@ -393,8 +393,8 @@ fn read_from_level_5<R: Read>(
     }
     let ledger = ledger::read(reader)?;
     let (lots, files) = (trust::read_trials(reader, lots)?, files::read_parts(reader, files)?);
-    let books = if layout >= OFFERS_VERSION { books::read(reader)? } else { Default::default() };
-    let access = if layout >= OFFERS_VERSION { access::read_tickets(reader, access)? } else { access };
+    let books = if layout >= LEVEL_6_VERSION { books::read(reader)? } else { Default::default() };
+    let access = if layout >= LEVEL_6_VERSION { access::read_tickets(reader, access)? } else { access };
     Ok((Ledger { books, ..ledger }, lots, files, access))
 }
 
@@ -405,9 +405,9 @@ fn read_last<R: Read>(
     access: &mut Access,
     callbacks: &mut Callbacks,
 ) -> Result<Batches, Error> {
-    let mut batches = if layout >= OFFERS_VERSION { batches::read_marks(&mut reader)? } else { Default::default() };
-    if layout >= PEOPLE_VERSION {
-        people::read(&mut reader, ledger)?;
+    let mut batches = if layout >= LEVEL_6_VERSION { batches::read_marks(&mut reader)? } else { Default::default() };
+    if layout >= LEVEL_7_VERSION {
+        bound_clients::read(&mut reader, ledger)?;
         batches::read_lists(&mut reader, &mut batches)?;
     }
     if layout >= RUNS_VERSION {

@@ -62,7 +62,7 @@ pub(super) enum Section {
     Tickets = 58,
     ReplacedCount = 59,
     Replaced = 60,
-    People = 61,
+    BoundHead = 61,
     Bound = 62,
     Excesses = 63,
     Corrections = 64,
