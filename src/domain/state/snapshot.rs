@@ -53,14 +53,16 @@ use crate::jobs::attempt_fence::AttemptFence;
 use crate::jobs::batches::Batches;
 use crate::jobs::callback::{Callbacks, PendingCallback};
 use crate::jobs::job::Job;
-use crate::journal::kafka::{Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
+use crate::journal::kafka::{Epochs, Intake, Kafka, OutputTopic, Partition, QueuedDeadLetter};
 use crate::journal::{Entry, Journal, Passed, Sink};
 use crate::market::fair_queueing::{ClientShares, Flow};
 use crate::membership::Members;
 use crate::money::chain::{
     ChainCounters, ChainState, FinishedTransaction, ParkedStage, Settlement, StageToRetry, TrackedNonce,
 };
+use crate::money::earnings::Accounts;
 use crate::money::ledger::Ledger;
+use crate::trust::Trust;
 use crate::trust::lots::Lots;
 use crate::workers::reputation::Rules;
 use crate::workers::worker::Worker;
@@ -258,12 +260,9 @@ impl State {
         let mut callbacks = read_callbacks(&mut reader, head.notices)?;
         let [last, dropped, removed, count] = head.archive;
         let segments = reader.map(Section::Segments, count, |of: Arc<Segment>| (of.number, of))?;
-        let (access, epochs) = if layout >= ACCESS_VERSION { read_access(&mut reader)? } else { Default::default() };
-        let files = if layout >= FILES_VERSION { files::read(&mut reader, layout, &jobs)? } else { Default::default() };
-        let (trust, lots) = if layout >= MARKET_VERSION { trust::read(&mut reader)? } else { Default::default() };
-        let accounts = if layout >= MARKET_VERSION { accounts::read(&mut reader)? } else { Default::default() };
-        let (mut ledger, lots, files, mut access) = read_from_level_5(&mut reader, layout, lots, files, access)?;
-        let batches = read_last(reader, layout, &mut ledger, &mut access, &mut callbacks)?;
+        let optional = OptionalSections::read(&mut reader, layout, &jobs, &mut callbacks)?;
+        let OptionalSections { access, epochs, files, trust, lots, accounts, ledger, batches } = optional;
+        reader.end()?;
         let archive = Archive::from_parts(head.hold, [last, dropped, removed], segments)
             .ok_or_else(|| damaged("the archive's segments do not fit each other"))?;
         let idempotency_keys =
@@ -381,43 +380,61 @@ impl State {
     }
 }
 
-fn read_from_level_5<R: Read>(
-    reader: &mut Reader<'_, R>,
-    layout: u32,
-    lots: Lots,
-    files: Files,
+/// What the sections hold that only some formats have. What a format lacks stays empty.
+#[derive(Default)]
+struct OptionalSections {
     access: Access,
-) -> Result<(Ledger, Lots, Files, Access), Error> {
-    if layout < BILLS_VERSION {
-        return Ok((Ledger::default(), lots, files, access));
-    }
-    let ledger = ledger::read(reader)?;
-    let (lots, files) = (trust::read_trials(reader, lots)?, files::read_parts(reader, files)?);
-    let books = if layout >= LEVEL_6_VERSION { books::read(reader)? } else { Default::default() };
-    let access = if layout >= LEVEL_6_VERSION { access::read_tickets(reader, access)? } else { access };
-    Ok((Ledger { books, ..ledger }, lots, files, access))
+    epochs: Epochs,
+    files: Files,
+    trust: Trust,
+    lots: Lots,
+    accounts: Accounts,
+    ledger: Ledger,
+    batches: Batches,
 }
 
-fn read_last<R: Read>(
-    mut reader: Reader<'_, R>,
-    layout: u32,
-    ledger: &mut Ledger,
-    access: &mut Access,
-    callbacks: &mut Callbacks,
-) -> Result<Batches, Error> {
-    let mut batches = if layout >= LEVEL_6_VERSION { batches::read_marks(&mut reader)? } else { Default::default() };
-    if layout >= LEVEL_7_VERSION {
-        bound_clients::read(&mut reader, ledger)?;
-        batches::read_lists(&mut reader, &mut batches)?;
+impl OptionalSections {
+    /// Reads them in the order of [`State::write_to`].
+    fn read<R: Read>(
+        reader: &mut Reader<'_, R>,
+        layout: u32,
+        jobs: &Map<JobId, Arc<Job>>,
+        callbacks: &mut Callbacks,
+    ) -> Result<Self, Error> {
+        let mut read = Self::default();
+        if layout >= ACCESS_VERSION {
+            (read.access, read.epochs) = read_access(reader)?;
+        }
+        if layout >= FILES_VERSION {
+            read.files = files::read(reader, layout, jobs)?;
+        }
+        if layout >= MARKET_VERSION {
+            (read.trust, read.lots) = trust::read(reader)?;
+            read.accounts = accounts::read(reader)?;
+        }
+        if layout >= BILLS_VERSION {
+            read.ledger = ledger::read(reader)?;
+            read.lots = trust::read_trials(reader, read.lots)?;
+            read.files = files::read_parts(reader, read.files)?;
+        }
+        if layout >= LEVEL_6_VERSION {
+            read.ledger.books = books::read(reader)?;
+            read.access = access::read_tickets(reader, read.access)?;
+            read.batches = batches::read_marks(reader)?;
+        }
+        if layout >= LEVEL_7_VERSION {
+            bound_clients::read(reader, &mut read.ledger)?;
+            batches::read_lists(reader, &mut read.batches)?;
+        }
+        if layout >= RUNS_VERSION {
+            read.access.shares = access::read_shares(reader)?;
+            read.access.refused_keys = access::read_refused_keys(reader)?;
+        }
+        if layout >= FORMAT {
+            subjects::read(reader, callbacks)?;
+        }
+        Ok(read)
     }
-    if layout >= RUNS_VERSION {
-        access.shares = access::read_shares(&mut reader)?;
-        access.refused_keys = access::read_refused_keys(&mut reader)?;
-    }
-    if layout >= FORMAT {
-        subjects::read(&mut reader, callbacks)?;
-    }
-    reader.end().map(|()| batches)
 }
 
 fn read_callbacks<R: Read>(reader: &mut Reader<'_, R>, count: u64) -> Result<Callbacks, Error> {
