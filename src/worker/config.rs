@@ -131,7 +131,6 @@ pub struct Capabilities {
     /// False: the worker does not offer its GPUs.
     pub use_gpus: bool,
     /// See [`File::yields_gpus`].
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub yield_gpus: Option<bool>,
     pub gpu_reserve: bool,
     pub gpu_count: u32,
@@ -172,9 +171,7 @@ impl Default for Capabilities {
 pub struct Location {
     pub region: String,
     pub country: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub latitude: Option<f64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub longitude: Option<f64>,
 }
 
@@ -258,7 +255,6 @@ pub enum LogFormat {
 pub struct Http {
     pub url: String,
     /// Answers 2xx while the server is ready. `None`: the server is ready while it accepts connections.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ready_url: Option<String>,
     /// The media type of the payload.
     #[serde(default = "any_content")]
@@ -289,11 +285,9 @@ impl File {
 pub struct Job {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    #[serde(deserialize_with = "optional_word", skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "optional_word")]
     pub builtin: Option<Builtin>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub http: Option<Http>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub server: Option<servers::ModelServer>,
     /// The images that clients may run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -321,25 +315,16 @@ pub struct Job {
     pub ssh: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permanent_exit_codes: Vec<i32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_input_bytes: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_output_bytes: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_run_secs: Option<u32>,
     /// Time between SIGTERM and SIGKILL for the processes of the command.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_grace_secs: Option<u64>,
     /// Limits for each process of the command.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_memory_mb: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_cpu_secs: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_file_mb: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub price_per_second: Option<Amount>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub price_per_gb: Option<Amount>,
 }
 

@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
     pub max_input_bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_output_bytes: Option<u64>,
     pub max_run_secs: u32,
     pub refused_clients: Vec<String>,
@@ -56,7 +55,6 @@ pub struct Inputs {
     pub file_roots: Vec<PathBuf>,
     pub allow_private: bool,
     pub ca_file: PathBuf,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<u64>,
     pub cache_bytes: u64,
     pub connect_secs: u64,
