@@ -49,6 +49,17 @@ impl Capabilities {
         self.features().iter().any(|feature| feature == name)
     }
 
+    /// Removes the old features, and appends the new ones. A worker without a list of features gets none.
+    pub fn replace_features(&mut self, is_old: impl Fn(&String) -> bool, new: impl IntoIterator<Item = String>) {
+        for extension in &mut self.extensions {
+            if let WorkerExtension::Features(features) = extension {
+                features.retain(|feature| !is_old(feature));
+                features.extend(new);
+                return;
+            }
+        }
+    }
+
     /// Removes the extensions that a cluster at this feature level can not store.
     pub fn limit_to_level(&mut self, level: u32) {
         self.extensions = self.extensions.iter().filter(|extension| extension.level() <= level).cloned().collect();

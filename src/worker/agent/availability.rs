@@ -168,12 +168,8 @@ impl Agent {
         if lacks == self.settings.capabilities.has_feature(NO_IMAGE_GPUS) {
             return;
         }
-        for extension in &mut self.settings.capabilities.extensions {
-            if let WorkerExtension::Features(features) = extension {
-                features.retain(|feature| feature != NO_IMAGE_GPUS);
-                features.extend(lacks.then(|| NO_IMAGE_GPUS.to_owned()));
-            }
-        }
+        let feature = lacks.then(|| NO_IMAGE_GPUS.to_owned());
+        self.settings.capabilities.replace_features(|old| old == NO_IMAGE_GPUS, feature);
         self.parts.register.send_replace(super::register(&self.settings));
     }
 

@@ -1,7 +1,6 @@
 //! Gives a job in a sandbox or a container its client's cache and the lab's directories, and declares those.
 
 use ciro_base::wire::proto::mesh::v1::Assignment;
-use ciro_domain::jobs::extension::WorkerExtension;
 use ciro_domain::jobs::sandbox::{DIRECTORY, is_within};
 
 use super::Agent;
@@ -62,12 +61,8 @@ impl Agent {
         if self.settings.capabilities.directories().eq(&offered) {
             return;
         }
-        for extension in &mut self.settings.capabilities.extensions {
-            if let WorkerExtension::Features(features) = extension {
-                features.retain(|feature| !feature.starts_with(DIRECTORY));
-                features.extend(offered.iter().map(|path| format!("{DIRECTORY}{path}")));
-            }
-        }
+        let features = offered.iter().map(|path| format!("{DIRECTORY}{path}"));
+        self.settings.capabilities.replace_features(|old| old.starts_with(DIRECTORY), features);
         self.parts.register.send_replace(super::register(&self.settings));
     }
 }

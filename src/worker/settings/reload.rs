@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ciro_base::operator_files;
-use ciro_domain::jobs::extension::WorkerExtension;
 use toml::Value;
 
 use super::Settings;
@@ -31,12 +30,8 @@ impl Settings {
         for (kind, terms) in &mut self.terms {
             new.terms.get(kind).into_iter().for_each(|new| terms.rates = new.rates.clone());
         }
-        for extension in &mut self.capabilities.extensions {
-            if let WorkerExtension::Features(features) = extension {
-                features.retain(|feature| self.price_list.features().all(|old| old != feature));
-                features.extend(new.price_list.features().map(str::to_owned));
-            }
-        }
+        let features = new.price_list.features().map(str::to_owned);
+        self.capabilities.replace_features(|feature| self.price_list.features().any(|old| old == feature), features);
         self.price_list = new.price_list;
         self.owner.hours = new.owner.hours;
         self.owner.run_past_hours = new.owner.run_past_hours;

@@ -4,7 +4,6 @@
 
 use std::path::Path;
 
-use ciro_domain::jobs::extension::WorkerExtension;
 use ciro_domain::jobs::ssh::feature_of;
 
 use super::Settings;
@@ -40,12 +39,7 @@ impl Settings {
         let is_allowed =
             |(kind, job): &(&String, &config::Job)| may_allow(job) && file.jobs.get(*kind).is_some_and(|new| new.ssh);
         let allowed: Vec<String> = self.file.jobs.iter().filter(is_allowed).map(|(kind, _)| feature_of(kind)).collect();
-        for extension in &mut self.capabilities.extensions {
-            if let WorkerExtension::Features(features) = extension {
-                features.retain(|feature| !of_all_types.contains(feature));
-                features.extend(allowed.iter().cloned());
-            }
-        }
+        self.capabilities.replace_features(|old| of_all_types.contains(old), allowed);
     }
 }
 
