@@ -386,6 +386,5 @@ fn cut(text: &str) -> String {
 }
 
 fn cut_to(text: &str, most: usize) -> String {
-    let end = (0..=most.min(text.len())).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    text.get(..end).unwrap_or_default().to_owned()
+    text[..text.floor_char_boundary(most)].to_owned()
 }

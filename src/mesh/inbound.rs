@@ -103,11 +103,7 @@ impl Reply {
     /// Refuses the request: the caller gets [`super::Error::Refused`].
     pub fn refuse(mut self, reason: impl Into<String>) {
         let mut reason: String = reason.into();
-        let mut end = reason.len().min(REASON_MAX);
-        while !reason.is_char_boundary(end) {
-            end -= 1;
-        }
-        reason.truncate(end);
+        reason.truncate(reason.floor_char_boundary(REASON_MAX));
         self.answer(Kind::Refusal, reason.into());
     }
 

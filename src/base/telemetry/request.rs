@@ -25,11 +25,7 @@ pub fn current() -> Option<Arc<str>> {
 
 /// The part of `id` that is logged.
 pub fn clip(id: &str) -> &str {
-    let mut end = id.len().min(LEN_MAX);
-    while !id.is_char_boundary(end) {
-        end -= 1;
-    }
-    &id[..end]
+    &id[..id.floor_char_boundary(LEN_MAX)]
 }
 
 #[cfg(test)]

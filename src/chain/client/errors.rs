@@ -238,10 +238,7 @@ fn cut_to(text: &str, most: usize) -> String {
     if text.len() <= most {
         return text.to_owned();
     }
-    let mut begin = text.len() - most + '…'.len_utf8();
-    while !text.is_char_boundary(begin) {
-        begin += 1;
-    }
+    let begin = text.ceil_char_boundary(text.len() - most + '…'.len_utf8());
     format!("…{}", text.get(begin..).unwrap_or_default())
 }
 

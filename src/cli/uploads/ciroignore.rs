@@ -78,14 +78,13 @@ pub fn deciding<'a>(
 
 fn text_of(path: &Path) -> Result<String, Failure> {
     let bytes = std::fs::read(path).map_err(unreadable(path))?;
-    // The characters that a line feed becomes if UTF-8 was appended to UTF-16.
-    let is_damaged = |it: char| it == '\0' || bytes.contains(&0) && ('\u{a00}'..='\u{aff}').contains(&it);
-    match ciro_base::text_input::decode(&bytes) {
-        Ok(text) if !text.contains(is_damaged) => Ok(text.into_owned()),
-        _ => {
-            Err(Failure::usage(format!("{} is not UTF-8, or mixes encodings", path.display())).hint("save it as UTF-8"))
-        }
+    let refusal = |cause: String| Failure::usage(format!("{}: {cause}", path.display())).hint("save it as UTF-8");
+    let text = ciro_base::text_input::decode(&bytes).map_err(|error| refusal(error.to_string()))?;
+    // A line feed becomes one of these characters if UTF-8 was appended to UTF-16. That line would match nothing.
+    if bytes.contains(&0) && text.contains(|it| ('\u{a00}'..='\u{aff}').contains(&it)) {
+        return Err(refusal("the file mixes encodings".to_owned()));
     }
+    Ok(text.into_owned())
 }
 
 /// The line's own patterns come last, and so win over its corrections.
