@@ -3,7 +3,7 @@
 //! An award is shown with everything that is needed to repeat the comparison. `ciro-coordinator job verify-award` does
 //! that from these fields.
 
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::market::auction::{Evidence, ScoredBid};
 use ciro_domain::market::bid_proof::Proof;
 use ciro_domain::market::ranking::{RankedBid, Ranking, units};

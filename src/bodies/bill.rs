@@ -1,7 +1,7 @@
 //! The parts of a job's bill besides its total: the share of each worker, its tokens, its rounding, and time that was paid
 //! but not used.
 
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::money::bill::{Basis, Line};
 use ciro_domain::{Job, JobSpec, JobState, Price, State, WorkerId};
 use serde::{Deserialize, Serialize};

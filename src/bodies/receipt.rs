@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use ciro_domain::jobs::job::Outcome;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::money::bill::{Basis, Bill, Line};
 use ciro_domain::{Job, State};
 use ciro_submission::escalation::EscalationBody;

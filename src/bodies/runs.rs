@@ -2,7 +2,7 @@
 
 use ciro_domain::Job;
 use ciro_domain::jobs::phase::RunPhase;
-use ciro_domain::jobs::run::{Run, Vote};
+use ciro_domain::jobs::attempt::{Run, Vote};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

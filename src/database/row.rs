@@ -155,7 +155,7 @@ fn without_texts(archived: &Archived) -> Archived {
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
     for run in &mut job.runs {
         run.award.evidence = None;
-        if let Some(ciro_domain::jobs::run::Vote::Failure(error)) = run.voting.as_mut().and_then(|it| it.vote.as_mut())
+        if let Some(ciro_domain::jobs::attempt::Vote::Failure(error)) = run.voting.as_mut().and_then(|it| it.vote.as_mut())
         {
             keep_only_exit_code(error);
         }

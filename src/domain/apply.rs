@@ -25,7 +25,7 @@ mod chain;
 mod checkpoints;
 mod checks;
 mod children;
-mod disconnected_runs;
+mod disconnected_attempts;
 mod feature_level;
 mod files;
 mod hash;

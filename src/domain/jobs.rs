@@ -24,6 +24,6 @@ pub mod project_run;
 pub mod replaced;
 pub mod resources;
 pub mod retry_delay;
-pub mod run;
+pub mod attempt;
 pub mod sandbox;
 pub mod ssh;

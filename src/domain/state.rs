@@ -37,7 +37,7 @@ use crate::jobs::batches::Batches;
 use crate::jobs::callback::Callbacks;
 use crate::jobs::job::{Job, JobState, Source};
 use crate::jobs::resources::Resources;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::journal::kafka::{Kafka, OutputTopic};
 use crate::market::fair_queueing::ClientShares;
 use crate::money::books::Month;

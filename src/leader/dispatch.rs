@@ -22,7 +22,7 @@ use ciro_base::wire::proto::job::v1 as job_proto;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_domain::jobs::extension::JobExtension;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::market::waiting_slots::{BACKLOG_MS, SHORT_MIN_MS, WAIT_FACTOR};
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use futures::FutureExt as _;

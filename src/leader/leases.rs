@@ -30,7 +30,7 @@ use ciro_domain::jobs::job::Award;
 use ciro_domain::jobs::messages::Fail;
 use ciro_domain::jobs::outage_wait::OutageWaits;
 use ciro_domain::jobs::phase::RunPhase;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::info;
 

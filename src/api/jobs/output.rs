@@ -17,7 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use ciro_domain::files::{File, FileKey, FileRef, Owner};
 use ciro_domain::jobs::job::Outcome;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::fetch;

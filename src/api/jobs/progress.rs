@@ -7,7 +7,7 @@ use ciro_base::clock;
 use ciro_base::soft_state::{Heartbeats, Progress};
 use ciro_bodies::logs::ProgressEvent;
 use ciro_bodies::utilization::UtilizationBody;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::{Job, JobId};
 
 use crate::access::Scope;

@@ -8,7 +8,7 @@ use crate::jobs::attempt_end::{Decision, End, Facts, FailureKind, Next, Uses, de
 use crate::jobs::job::{Cause, JobError};
 use crate::jobs::messages::Fail;
 use crate::jobs::models::is_suspicious;
-use crate::jobs::run::Vote;
+use crate::jobs::attempt::Vote;
 use crate::workers::matching::{fits, may_win};
 use crate::workers::reputation::is_banned;
 use crate::workers::worker::WorkerState;

@@ -16,7 +16,7 @@ use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
 use crate::jobs::messages::{Complete, Submit};
 use crate::jobs::phase::Phase;
-use crate::jobs::run::{Run, RunVote, Vote};
+use crate::jobs::attempt::{Run, RunVote, Vote};
 use crate::journal::Event;
 use crate::market::auction::{PackedEvidence, verify};
 use crate::market::fair_queueing::{Owner, share};

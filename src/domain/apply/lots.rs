@@ -12,7 +12,7 @@ use crate::files::FileRef;
 use crate::jobs::attempt_end::End;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, Job, JobError, JobSpec, JobState, Outcome};
-use crate::jobs::run::Vote;
+use crate::jobs::attempt::Vote;
 use crate::trust::check::{CheckOf, Checking, NOT_REPEATABLE};
 use crate::trust::lots::trials::Trials;
 use crate::trust::lots::{Batch, BatchId, Lot, LotCommand, LotId, batch_id};

@@ -15,7 +15,7 @@ use crate::command::{Applied, Reply};
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, Job, JobError, JobState};
 use crate::jobs::retry_delay::retry_delay_ms;
-use crate::jobs::run::{EXTRA_RUNS_MAX, Run, Tally, Vote};
+use crate::jobs::attempt::{EXTRA_RUNS_MAX, Run, Tally, Vote};
 use crate::workers::matching::may_win;
 use crate::workers::reputation::{Fact, is_banned, is_late};
 use crate::workers::worker::{Liveness, Worker};

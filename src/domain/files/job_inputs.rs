@@ -7,7 +7,7 @@ use crate::basics::ids::Digest;
 use crate::jobs::container::pull_secs;
 use crate::jobs::dependencies::OutputsOf;
 use crate::jobs::job::{Job, JobSpec};
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 
 /// The URI of an input that is a stored file, and its scheme.
 pub const URI: &str = "ciro:";

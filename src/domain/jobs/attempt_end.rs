@@ -8,7 +8,7 @@ use crate::jobs::checkpoints::{BUDGET_USED, MAX_PRICE_USED};
 use crate::jobs::container::IMAGE_UNAVAILABLE;
 use crate::jobs::job::{Cause, JobError};
 use crate::jobs::retry_delay::retry_delay_ms;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::workers::reputation::Fact;
 use crate::{Job, Timestamp};
 

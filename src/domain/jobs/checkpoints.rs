@@ -19,7 +19,7 @@ use crate::files::{Copies, FileRef};
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Cause;
 use crate::jobs::project_run::Unsaved;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::money::bill::by_worker;
 use crate::money::metering::{bought_ms, charge};
 use crate::{Job, JobId, JobSpec, Price, Timestamp, WorkerId};

@@ -6,7 +6,7 @@
 
 use super::job::Job;
 use super::phase::RunPhase;
-use super::run::Run;
+use super::attempt::Run;
 use crate::basics::ids::WorkerId;
 use crate::basics::time::Timestamp;
 

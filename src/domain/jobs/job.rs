@@ -3,7 +3,7 @@
 //! `pending → assigned → running → completed | failed | cancelled`. A job returns to `pending` when a lease
 //! expires, when its worker goes offline or declines, or when a retry is due. Every award has a new attempt
 //! number; messages about older attempts are rejected. With redundancy several runs are in force at once, see
-//! [`super::run`].
+//! [`super::attempt`].
 //!
 //! Inputs and outputs are stored in [`crate::State`], apart from the job, so that a transition copies only a
 //! small record.
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::attempt_end::FailureKind;
 use super::extension::{Extension, JobExtension, Origin, serde_with_extensions};
-use super::run::Run;
+use super::attempt::Run;
 use crate::access::ClientId;
 use crate::basics::boxed_default::{BoxedDefault, StaticDefault};
 use crate::basics::feature_level::EXTENSIONS;

@@ -8,7 +8,7 @@ use crate::access::Access;
 use crate::basics::encoding::encode;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Source;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::{Digest, Job, JobSpec, Timestamp};
 
 /// The longest idle time that a job can ask for.

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 use crate::jobs::job::Cause;
 use crate::jobs::phase::RunPhase;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::workers::matching::{Class, class, may_win};
 use crate::workers::reputation::is_banned;
 use crate::workers::worker::WorkerState;

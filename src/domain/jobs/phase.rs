@@ -15,7 +15,7 @@
 //! | `Held` | the lot passes or cannot be checked; it is rejected | `Ended`; `Open`, or `Ended` if it was cancelled |
 //! | all but `Held` and `Ended` | a cancel, or the deadline | `Ended` |
 
-use crate::jobs::run::{Run, Vote};
+use crate::jobs::attempt::{Run, Vote};
 use crate::{Job, JobState, Timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::jobs::checkpoints::PaidRun;
 use crate::jobs::extension::JobExtension;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::money::metering::charge;
 use crate::{Job, JobState, Price, WorkerId};
 

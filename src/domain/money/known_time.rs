@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Cause;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::{Job, Timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

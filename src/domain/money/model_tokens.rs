@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::extension::JobExtension;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::{Job, JobSpec, Price};
 
 /// The allowance for the text that a server's chat template adds to a prompt.

@@ -27,7 +27,7 @@ use crate::files::{self, FileKey};
 use crate::jobs::job::{Job, JobSpec, JobState, Outcome, Source};
 use crate::jobs::project_run::sweep::Group;
 use crate::jobs::resources::Resources;
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 use crate::market::auction::PackedEvidence;
 use crate::market::fair_queueing::{Client, ClientShares, Flow, Owner};
 use crate::market::queue_key::{Place, PriorityKey, QueueHead, QueueKey};

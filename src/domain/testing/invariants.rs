@@ -19,7 +19,7 @@ use crate::jobs::attempt_end::EARLY_MS;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, HISTORY_MAX, Job, JobState};
 use crate::jobs::resources::Resources;
-use crate::jobs::run::{Run, Tally};
+use crate::jobs::attempt::{Run, Tally};
 use crate::journal::{Event, OVERRUN};
 use crate::market::fair_queueing::ClientShares;
 use crate::money::bill::by_worker;

@@ -25,7 +25,7 @@ use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::jobs::job::{Job, JobState};
 use crate::jobs::retry_delay::retry_delay_ms;
-use crate::jobs::run::{Run, Vote};
+use crate::jobs::attempt::{Run, Vote};
 use crate::journal::Event;
 use crate::state::{LIMITS, State};
 use crate::workers::matching::misfits;

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::market::ranking::{self, MILLIONTHS};
 use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, JobSpec, Price, State, Timestamp, Worker, WorkerId};

@@ -6,7 +6,7 @@
 //! beside them takes twenty times as long.
 
 use ciro_domain::jobs::job::Cause;
-use ciro_domain::jobs::run::Vote;
+use ciro_domain::jobs::attempt::Vote;
 use ciro_domain::journal::{Entry, Event};
 use ciro_domain::{Job, State, Timestamp, WorkerId};
 

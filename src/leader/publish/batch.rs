@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use ciro_consensus as consensus;
 use ciro_domain::jobs::job::Cause;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::journal::kafka::{OutputTopic, QueuedDeadLetter};
 use ciro_domain::journal::{Entry, Event};
 use ciro_domain::workers::worker::WorkerState;

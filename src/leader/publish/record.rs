@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use ciro_base::wire::proto::kafka::v1 as proto;
 use ciro_domain::jobs::job::{Award, JobError, Outcome, Source};
-use ciro_domain::jobs::run::{Run, Vote};
+use ciro_domain::jobs::attempt::{Run, Vote};
 use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, JobId, JobState, Timestamp, Worker, WorkerId};
 use ciro_kafka::{Message, Options, Topics};

@@ -11,7 +11,7 @@ use ciro_domain::jobs::dependencies::{ChildCommand, EndedParent, Verdict};
 use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
 use ciro_domain::jobs::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
 use ciro_domain::jobs::project_run::{Labels, Unsaved};
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::jobs::ssh::Ssh;
 use ciro_domain::money::model_tokens::{Delivered, TokenPrices, Usage};
 use ciro_domain::{Command, Digest, Job, JobSpec, Price};

@@ -3,7 +3,7 @@
 //! The outbox survives a crash, running attempts do not. Results are sent to any coordinator until one has acknowledged
 //! them.
 
-mod long_runs;
+mod long_attempts;
 mod slots;
 mod strangers;
 
@@ -26,7 +26,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::Receiver;
 
-use self::long_runs::LongRuns;
+use self::long_attempts::LongRuns;
 use super::cards::{self, SimCards};
 use super::cheats::{Act, Cheat, JUNK};
 use super::faults::Defect;

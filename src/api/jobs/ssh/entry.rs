@@ -6,7 +6,7 @@ use std::time::Duration;
 use ciro_base::clock;
 use ciro_domain::access::{AccessError, ClientId, Identity, Right};
 use ciro_domain::jobs::job::Source;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::{Digest, Job, JobId, JobState, State, WorkerId};
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::jobs::run::STALLED_MS;
+use crate::jobs::attempt::STALLED_MS;
 
 fn with_redundancy(redundancy: u8) -> Market {
     let mut market = Market::new();

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ciro_domain::access::ClientId;
 use ciro_domain::jobs::resources::{Resources, Room};
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
 

@@ -6,7 +6,7 @@ use ciro_domain::jobs::attempt_end::FAILURES;
 use ciro_domain::jobs::checkpoints;
 use ciro_domain::jobs::extension::WorkerExtension;
 use ciro_domain::jobs::resources;
-use ciro_domain::jobs::run::Run;
+use ciro_domain::jobs::attempt::Run;
 use ciro_domain::money::metering;
 use ciro_domain::{Command, JobId, Price};
 use ciro_mesh::Identity;

@@ -12,7 +12,7 @@ use crate::basics::ids::{JobId, WorkerId};
 use crate::command::{Rejection, Reply};
 use crate::jobs::attempt_end::{End, LOST};
 use crate::jobs::job::{Cause, Job, JobError};
-use crate::jobs::run::Run;
+use crate::jobs::attempt::Run;
 
 impl Applier<'_> {
     /// Marks a run as disconnected, so that its place is open to others.
