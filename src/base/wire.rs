@@ -19,7 +19,7 @@ pub use files::{
     shared_from_proto, variable,
 };
 pub use mesh::{
-    attempt_ref, bids_head, bids_tree, decode, encode, parse_attempt, pay_terms, payment, payment_of_run,
+    attempt_ref, bids_head, bids_tree, decode, encode, parse_attempt, pay_terms, payment, payment_of_attempt,
     pays_as_declared, ping, reach, refused, signed_bids, signed_result, token_limits, unit_from_proto, unit_to_proto,
 };
 pub use open_job::{disk_need, open_job};

@@ -50,7 +50,7 @@ pub struct ExposureBody {
 impl ExposureBody {
     /// `None` unless a stranger has billed the job by time.
     pub fn of(job: &Job) -> Option<Self> {
-        let run = job.bill().filter(|bill| bill.used_ms().is_some())?.main_run?;
+        let run = job.bill().filter(|bill| bill.used_ms().is_some())?.main_attempt?;
         let is_exposed = !job.was_trusted(run.attempt) && run.award.price.0 > 0;
         is_exposed.then(|| Self { price: run.award.price.to_string(), timeout_secs: job.spec.timeout_secs })
     }
@@ -74,7 +74,7 @@ impl TokensBody {
     /// Those of the run that a billed job mainly pays for.
     pub fn of_job(job: &Job) -> Option<Self> {
         job.spec.model()?;
-        Self::of(job, job.bill()?.main_run?)
+        Self::of(job, job.bill()?.main_attempt?)
     }
 
     pub fn has_prices(&self) -> bool {

@@ -131,7 +131,7 @@ pub fn note(state: &State, job: &Job) -> Option<String> {
             false => "it is not checked, because two trusted runs of a job of its batch gave different outputs".into(),
         });
     }
-    if job.needs_run() {
+    if job.needs_attempt() {
         let why = state.lots().place_new_stranger(checking?.batch, state.holds_too_many_bytes()).err()?;
         return Some(format!("no further stranger gets jobs of this batch, because {why}"));
     }

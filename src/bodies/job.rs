@@ -339,7 +339,7 @@ impl JobBody {
             paid_for_ms: bill::paid_for_ms(state, job),
             rounding: bill::rounding(state, job),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
-            lease_until: job.runs_in_force().map(|run| run.award.lease_until).min().map(json_format::time),
+            lease_until: job.attempts_in_force().map(|run| run.award.lease_until).min().map(json_format::time),
             runs: RunBody::all(job, is_free),
             submitted_at: json_format::time(job.submitted_at),
             queued_at: json_format::time(job.queued_at),

@@ -212,7 +212,7 @@ impl Receipt {
             check: CheckBody::of(state, job),
             metered: Metered::of(job, &bill),
             rests_on_strangers: (job.has_trusted_worker() && job.rests_on_strangers()).then_some(true),
-            timeout_secs: has_times_in_runs(job, &bill).then_some(job.spec.timeout_secs),
+            timeout_secs: has_times_in_attempts(job, &bill).then_some(job.spec.timeout_secs),
             redundancy: job.spec.redundancy,
             max_price: job.spec.max_price.map(|price| price.to_string()),
             price_escalation: job.spec.price_escalation.map(EscalationBody::of),
@@ -250,7 +250,7 @@ fn format_of(job: &Job, bill: &Bill<'_>) -> u32 {
 }
 
 /// Whether the times that are paid for stand in the runs. Otherwise they are in [`Metered`], if there are any.
-fn has_times_in_runs(job: &Job, bill: &Bill<'_>) -> bool {
+fn has_times_in_attempts(job: &Job, bill: &Bill<'_>) -> bool {
     bill.basis == Basis::HourlyParts && !job.spec.is_metered()
 }
 
@@ -264,7 +264,7 @@ fn billed_award(bill: &Bill<'_>, run: &Run) -> AwardBody {
 
 impl Metered {
     fn of(job: &Job, bill: &Bill<'_>) -> Option<Self> {
-        if has_times_in_runs(job, bill) {
+        if has_times_in_attempts(job, bill) {
             return None;
         }
         let attempts = bill.lines.iter().map(|line| PaidAttempt {
@@ -278,7 +278,7 @@ impl Metered {
             used_ms: bill.used_ms()?,
             timeout_secs: job.spec.timeout_secs,
             end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
-            award: bill.main_run.filter(|_| job.outcome.is_none()).map(|run| billed_award(bill, run)),
+            award: bill.main_attempt.filter(|_| job.outcome.is_none()).map(|run| billed_award(bill, run)),
             tokens: TokensBody::of_job(job).filter(|it| job.outcome.is_none() || it.has_prices()),
             attempts: (bill.basis == Basis::SavedTime).then(|| attempts.collect()),
         })
@@ -310,7 +310,7 @@ impl ReceiptRun {
             duration_ms: result.duration_ms,
             signature: json_format::base64(&result.signature),
             counts: accepted == Some(result.output_sha256),
-            used_ms: line_of(bill, run).filter(|_| has_times_in_runs(job, bill)).and_then(|line| line.used_ms),
+            used_ms: line_of(bill, run).filter(|_| has_times_in_attempts(job, bill)).and_then(|line| line.used_ms),
             tokens: TokensBody::of(job, run),
             owed: owed.to_string(),
             award: billed_award(bill, run),

@@ -1,7 +1,7 @@
 //! The parallel runs of one job, as clients see them.
 
 use ciro_domain::Job;
-use ciro_domain::jobs::phase::RunPhase;
+use ciro_domain::jobs::phase::AttemptPhase;
 use ciro_domain::jobs::attempt::{Run, Vote};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -87,14 +87,14 @@ impl RunBody {
 fn state(job: &Job, run: &Run) -> &'static str {
     let ended = job.state.is_final();
     match run.phase() {
-        RunPhase::Voted(Vote::Failure(_)) if ended => "failed",
-        RunPhase::Voted(Vote::Output(_)) if job.counts(run) => "agreed",
-        RunPhase::Voted(Vote::Output(_)) if job.outcome.is_some() => "outvoted",
-        RunPhase::Voted(_) => "voted",
+        AttemptPhase::Voted(Vote::Failure(_)) if ended => "failed",
+        AttemptPhase::Voted(Vote::Output(_)) if job.counts(run) => "agreed",
+        AttemptPhase::Voted(Vote::Output(_)) if job.outcome.is_some() => "outvoted",
+        AttemptPhase::Voted(_) => "voted",
         _ if ended => "cancelled",
-        RunPhase::Disconnected(_) => "silent",
-        RunPhase::Running => "running",
-        RunPhase::Assigned => "assigned",
+        AttemptPhase::Disconnected(_) => "silent",
+        AttemptPhase::Running => "running",
+        AttemptPhase::Assigned => "assigned",
     }
 }
 
@@ -103,8 +103,8 @@ pub fn progress(job: &Job) -> String {
     if job.spec.redundancy <= 1 || job.state.is_final() {
         return String::new();
     }
-    let (asked, quorum) = (job.runs_max(), job.quorum());
-    let (votes, going) = (job.runs.iter().filter(|run| run.vote().is_some()).count(), job.runs_in_force().count());
+    let (asked, quorum) = (job.attempts_max(), job.quorum());
+    let (votes, going) = (job.runs.iter().filter(|run| run.vote().is_some()).count(), job.attempts_in_force().count());
     let missing = asked.saturating_sub(votes + going);
     format!(
         "; {quorum} of {asked} runs must agree: {votes} have a result, {going} are running, {missing} wait for a worker"

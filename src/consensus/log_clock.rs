@@ -23,11 +23,11 @@ pub struct LogClock {
 impl LogClock {
     /// The time at the instant `at`. It is never before the last one, the members' time `agreed`, or that of the
     /// newest entry, `log`.
-    pub fn advance(&mut self, agreed: Timestamp, log: Timestamp, has_runs: bool, at: Instant) -> Timestamp {
+    pub fn advance(&mut self, agreed: Timestamp, log: Timestamp, has_attempts: bool, at: Instant) -> Timestamp {
         let continued = self.last.map_or(Duration::ZERO, |(time, since)| {
             let elapsed = at.saturating_duration_since(since);
             let is_far_ahead = real_time(timestamp(time), agreed).clock_skew_ms > 0;
-            time + if has_runs && is_far_ahead { elapsed } else { elapsed * 9 / 10 }
+            time + if has_attempts && is_far_ahead { elapsed } else { elapsed * 9 / 10 }
         });
         let time = continued.max(Duration::from_millis(agreed.max(log).0));
         self.last = Some((time, at));
@@ -46,11 +46,11 @@ mod tests {
     use super::*;
 
     /// The milliseconds that pass in 10 s on a clock that is ahead, and is read far more often than once in a millisecond.
-    fn passed_ms(ahead_ms: u64, has_runs: bool) -> u64 {
+    fn passed_ms(ahead_ms: u64, has_attempts: bool) -> u64 {
         let (begun, mut clock, log) = (clock::instant(), LogClock::default(), Timestamp(ahead_ms));
         let mut last = log;
         for micros in (0..=10_000_000).step_by(125) {
-            let time = clock.advance(Timestamp(micros / 1_000), log, has_runs, begun + Duration::from_micros(micros));
+            let time = clock.advance(Timestamp(micros / 1_000), log, has_attempts, begun + Duration::from_micros(micros));
             assert!(time >= last, "{time:?} after {last:?}");
             last = time;
         }

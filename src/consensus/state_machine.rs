@@ -49,18 +49,18 @@ struct Shared {
     view: Mutex<Weak<State>>,
     marks: HashHistory,
     index: watch::Sender<u64>,
-    /// The state's clock and [`State::has_runs`], outside of its lock, because callers may hold that lock.
+    /// The state's clock and [`State::has_attempts`], outside of its lock, because callers may hold that lock.
     now: AtomicU64,
-    has_runs: AtomicBool,
+    has_attempts: AtomicBool,
 }
 
 impl AppliedState {
     fn new(state: State) -> Self {
         let index = watch::Sender::new(state.applied());
         let now = state.now().0.into();
-        let has_runs = state.has_runs().into();
+        let has_attempts = state.has_attempts().into();
         let (view, marks) = (Mutex::default(), HashHistory::default());
-        Self { shared: Arc::new(Shared { state: RwLock::new(state), view, marks, index, now, has_runs }) }
+        Self { shared: Arc::new(Shared { state: RwLock::new(state), view, marks, index, now, has_attempts }) }
     }
 
     pub fn read<R>(&self, look: impl FnOnce(&State) -> R) -> R {
@@ -90,8 +90,8 @@ impl AppliedState {
         Timestamp(self.shared.now.load(Ordering::Acquire))
     }
 
-    pub fn has_runs(&self) -> bool {
-        self.shared.has_runs.load(Ordering::Acquire)
+    pub fn has_attempts(&self) -> bool {
+        self.shared.has_attempts.load(Ordering::Acquire)
     }
 
     /// The state hashes at the last marks, for comparison with other members.
@@ -110,7 +110,7 @@ impl AppliedState {
         let result = change(&mut state);
         self.shared.marks.pass(index, state.hash());
         self.shared.now.store(state.now().0, Ordering::Release);
-        self.shared.has_runs.store(state.has_runs(), Ordering::Release);
+        self.shared.has_attempts.store(state.has_attempts(), Ordering::Release);
         drop(state);
         self.shared.index.send_replace(index);
         result

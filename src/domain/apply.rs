@@ -366,7 +366,7 @@ fn concerned(job: &Job, run: Option<u32>) -> Option<WorkerId> {
 /// Removes a run. The next attempt may begin at `next`.
 fn give_up(job: &mut Job, attempt: u32, next: Timestamp) {
     job.runs.retain(|run| run.attempt != attempt);
-    job.state = job.state_of_runs();
+    job.state = job.state_of_attempts();
     job.next_attempt_at = job.next_attempt_at.max(next);
 }
 

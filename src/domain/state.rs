@@ -305,19 +305,19 @@ impl State {
     }
 
     /// Runs that are held by a worker, disconnected ones included, ordered by worker.
-    pub fn held_runs(&self) -> impl Iterator<Item = (&Arc<Job>, &Run)> {
+    pub fn held_attempts(&self) -> impl Iterator<Item = (&Arc<Job>, &Run)> {
         let held = self.index.held.iter().flat_map(|(worker, held)| held.iter().map(move |job| (*worker, job)));
         held.filter_map(|(worker, id)| {
             let job = self.jobs.get(id)?;
-            Some((job, job.run_of(worker)?))
+            Some((job, job.attempt_of(worker)?))
         })
     }
 
     /// Runs whose worker has not confirmed the assignment yet, ordered by worker.
-    pub fn undelivered_runs(&self) -> impl Iterator<Item = (&Arc<Job>, &Run)> {
+    pub fn undelivered_attempts(&self) -> impl Iterator<Item = (&Arc<Job>, &Run)> {
         self.index.undelivered.keys().filter_map(|(worker, id)| {
             let job = self.jobs.get(id)?;
-            Some((job, job.run_of(*worker)?))
+            Some((job, job.attempt_of(*worker)?))
         })
     }
 
@@ -330,7 +330,7 @@ impl State {
     /// Commands that remove a worker. Its jobs are declined first, so that its leaving does not count as their failure.
     pub fn removal_commands(&self, worker: WorkerId) -> Vec<Command> {
         let held = self.jobs_of(worker).into_iter().flatten();
-        let runs = held.filter_map(|id| Some((*id, self.job(*id)?.run_of(worker)?.attempt)));
+        let runs = held.filter_map(|id| Some((*id, self.job(*id)?.attempt_of(worker)?.attempt)));
         let declined = runs.map(|(job, attempt)| Command::Decline { job, attempt, worker });
         declined.chain([Command::UnregisterWorker { worker }]).collect()
     }
@@ -466,7 +466,7 @@ impl State {
     }
 
     /// Whether any job is assigned or running.
-    pub fn has_runs(&self) -> bool {
+    pub fn has_attempts(&self) -> bool {
         [JobState::Assigned, JobState::Running].into_iter().any(|state| self.index.counts[state_index(state)] > 0)
     }
 

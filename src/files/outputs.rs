@@ -46,7 +46,7 @@ const TOO_LARGE: &str = "output_too_large";
 
 type Run = (WorkerId, JobId, u32);
 
-fn run_of(result: &Complete) -> Run {
+fn attempt_of(result: &Complete) -> Run {
     (result.worker, result.job, result.attempt)
 }
 
@@ -105,7 +105,7 @@ impl Files {
                 break;
             }
             let of_worker = copying().filter(|(worker, ..)| *worker == result.worker).count();
-            if of_worker < WORKER_COPIES_MAX && running.insert(run_of(result)) {
+            if of_worker < WORKER_COPIES_MAX && running.insert(attempt_of(result)) {
                 next.push(Arc::clone(result));
             }
         }
@@ -129,7 +129,7 @@ impl Files {
             () = self.0.client.wait_until(has_ended) => {}
             () = tries => {}
         }
-        run_of(&result)
+        attempt_of(&result)
     }
 
     /// Commits what becomes of the run.

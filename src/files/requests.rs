@@ -91,7 +91,7 @@ impl Files {
         sha256: Digest,
         range: &FetchRange,
     ) -> Result<Bytes, &'static str> {
-        let (size, location) = self.file_of_run(worker, sha256).await?;
+        let (size, location) = self.file_of_attempt(worker, sha256).await?;
         if range.length == 0 || range.offset.saturating_add(range.length.into()) > size {
             return Err("range");
         }
@@ -123,7 +123,7 @@ impl Files {
 
     /// Has an address at which the worker can download the file from the bucket, or says why another node may be faster.
     async fn answer_link(&self, worker: WorkerId, sha256: Digest) -> FileReply {
-        let Ok((size, Location::Stored(_, file))) = self.file_of_run(worker, sha256).await else {
+        let Ok((size, Location::Stored(_, file))) = self.file_of_attempt(worker, sha256).await else {
             return FileReply::default();
         };
         match (file.place, &self.0.bucket) {
@@ -151,8 +151,8 @@ impl Files {
     }
 
     /// The assignment may have reached the worker before this node.
-    async fn file_of_run(&self, worker: WorkerId, sha256: Digest) -> Result<(u64, Location), &'static str> {
-        let find = || self.0.client.read(|state| file_of_run(state, worker, sha256));
+    async fn file_of_attempt(&self, worker: WorkerId, sha256: Digest) -> Result<(u64, Location), &'static str> {
+        let find = || self.0.client.read(|state| file_of_attempt(state, worker, sha256));
         if let Some(file) = find() {
             return Ok(file);
         }
@@ -172,7 +172,7 @@ enum Location {
 }
 
 /// The size and the location of a file that a run of this worker needs.
-fn file_of_run(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, Location)> {
+fn file_of_attempt(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, Location)> {
     let access = state.access();
     let known = state.worker(worker)?;
     let jobs = state.jobs_of(worker).filter(|_| access.admits(worker))?.iter().filter_map(|id| state.job(*id));

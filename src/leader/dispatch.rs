@@ -122,11 +122,11 @@ pub(super) async fn run(term: TermContext, tasks: Tasks) {
             deliveries.push(Box::pin(deliver(term.clone(), tasks.clone(), batch)));
         }
         let pause = pauses::after_scan(scan_started.elapsed()).min(PAUSE_MAX);
-        let has_runs = term.context.client.read(|state| state.undelivered_runs().next().is_some());
+        let has_attempts = term.context.client.read(|state| state.undelivered_attempts().next().is_some());
         tokio::select! {
             Some(completed) = deliveries.next() => sent.end(completed, clock::instant()),
             Ok(()) = applied.changed() => {}
-            () = tokio::time::sleep(TICK), if has_runs => {}
+            () = tokio::time::sleep(TICK), if has_attempts => {}
         }
         pauses::rest("dispatch", pause.saturating_sub(scan_started.elapsed())).await;
     }
@@ -154,7 +154,7 @@ pub(super) fn choose(
     let (mut batches, mut doubtful) = (Vec::new(), Vec::new());
     let mut waiting = BTreeSet::new();
     let doubtful_max = DOUBTFUL_MAX.saturating_sub(sent.doubtful).min(most);
-    for (job, run) in state.undelivered_runs().filter(|(_, run)| run.award.lease_until > at) {
+    for (job, run) in state.undelivered_attempts().filter(|(_, run)| run.award.lease_until > at) {
         let (award, key) = (&run.award, (job.id, run.attempt));
         waiting.insert(key);
         let due = sent.due(key, award.worker, now);
@@ -173,7 +173,7 @@ pub(super) fn choose(
             lease_ms,
             file_max_bytes,
             wait_ms: state.wait_ms(award),
-            payment: wire::payment_of_run(state, job),
+            payment: wire::payment_of_attempt(state, job),
             gpus_are_limited: state.share_rules().has_limits(),
             pay_terms: wire::pay_terms(state, job, key.1),
             warm: job.warm(state.access(), at),

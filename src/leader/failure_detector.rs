@@ -137,7 +137,7 @@ impl FailureDetector {
         for worker in workers {
             if let Some(known) = state.worker(worker) {
                 let jobs = state.jobs_of(worker).into_iter().flatten();
-                let awarded = jobs.filter_map(|job| Some(state.job(*job)?.run_of(worker)?.award.assigned_at)).min();
+                let awarded = jobs.filter_map(|job| Some(state.job(*job)?.attempt_of(worker)?.award.assigned_at)).min();
                 let holds_for = awarded.map(|awarded| Duration::from_millis(at.since(awarded)));
                 let is_too_old = is_too_old(&known.version);
                 cases.push(Case { worker, old: known.verdict, holds_for, may_rest: state.is_crowd(), is_too_old });

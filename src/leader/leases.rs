@@ -29,7 +29,7 @@ use ciro_consensus as consensus;
 use ciro_domain::jobs::job::Award;
 use ciro_domain::jobs::messages::Fail;
 use ciro_domain::jobs::outage_wait::OutageWaits;
-use ciro_domain::jobs::phase::RunPhase;
+use ciro_domain::jobs::phase::AttemptPhase;
 use ciro_domain::jobs::attempt::Run;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::info;
@@ -87,7 +87,7 @@ pub(super) struct LeaseInput {
 }
 
 /// What an online worker's last heartbeat says it runs.
-pub(super) struct ReportedRuns {
+pub(super) struct ReportedAttempts {
     at: Timestamp,
     seq: u64,
     running: BTreeSet<Key>,
@@ -134,7 +134,7 @@ fn has_started(job: &Job, attempt: u32) -> bool {
 
 fn held(state: &State) -> Vec<(Arc<Job>, u32)> {
     // A run whose output is being copied has ended on its worker. The copy has limits of its own.
-    let running = state.held_runs().filter(|(job, run)| state.files().produced_by(job.id, run.attempt).is_none());
+    let running = state.held_attempts().filter(|(job, run)| state.files().produced_by(job.id, run.attempt).is_none());
     running.map(|(job, run)| (Arc::clone(job), run.attempt)).collect()
 }
 
@@ -143,12 +143,12 @@ pub(super) fn reports(
     heartbeats: &Heartbeats,
     now: Instant,
     offline_after: Duration,
-) -> BTreeMap<WorkerId, ReportedRuns> {
+) -> BTreeMap<WorkerId, ReportedAttempts> {
     let holders: BTreeSet<WorkerId> =
         held.iter().filter_map(|(job, attempt)| Some(job.run(*attempt)?.award.worker)).collect();
     let report = |heard: &LastHeartbeat| {
         let running = heard.running.iter().copied().collect();
-        (heard.overdue(now) <= offline_after).then_some(ReportedRuns { at: heard.at, seq: heard.seq, running })
+        (heard.overdue(now) <= offline_after).then_some(ReportedAttempts { at: heard.at, seq: heard.seq, running })
     };
     holders.into_iter().filter_map(|worker| Some((worker, heartbeats.read(worker, report)??))).collect()
 }
@@ -168,7 +168,7 @@ impl Leases {
     pub(super) fn judge(
         &mut self,
         held: &[(Arc<Job>, u32)],
-        reports: &BTreeMap<WorkerId, ReportedRuns>,
+        reports: &BTreeMap<WorkerId, ReportedAttempts>,
         input: LeaseInput,
     ) -> Vec<Command> {
         let lease_ms = millis(input.lease);
@@ -201,13 +201,13 @@ impl Leases {
                     metrics::leases("expired", 1);
                     commands.push(Command::Expire { job: id, attempt });
                 }
-                Need::FailLost => commands.push(lost_run(id, attempt, worker)),
+                Need::FailLost => commands.push(lost_attempt(id, attempt, worker)),
             }
         }
         commands
     }
 
-    fn decide(&mut self, input: LeaseInput, job: &Job, run: &Run, report: Option<&ReportedRuns>) -> Need {
+    fn decide(&mut self, input: LeaseInput, job: &Job, run: &Run, report: Option<&ReportedAttempts>) -> Need {
         let LeaseInput { at: now, lease, .. } = input;
         let (key, award) = ((job.id, run.attempt), &run.award);
         let lapsed = award.lease_until <= now && !self.is_new(award, input);
@@ -242,7 +242,7 @@ impl Leases {
             return job.is_in_grace(run, input.at);
         }
         // The worker has just returned, or is about to be offline. Its next heartbeats or its silence decide.
-        let RunPhase::Disconnected(since) = run.phase() else { return !self.overran(key, job, &run.award, input) };
+        let AttemptPhase::Disconnected(since) = run.phase() else { return !self.overran(key, job, &run.award, input) };
         let may_be_outage = input.at.since(since) < millis(OUTAGE_NOTICED);
         may_be_outage || self.in_outage.contains(&key) || job.is_in_grace(run, input.at)
     }
@@ -265,7 +265,7 @@ impl Leases {
     }
 
     /// Whether enough heartbeats in a row have omitted this attempt.
-    fn was_lost(&mut self, key: Key, award: &Award, report: &ReportedRuns) -> bool {
+    fn was_lost(&mut self, key: Key, award: &Award, report: &ReportedAttempts) -> bool {
         let due = award.started_at.is_some_and(|started| report.at.since(started) > OMISSION_GRACE_MS);
         if !due {
             return false;
@@ -336,7 +336,7 @@ fn last_saves_ms(job: &Job) -> u64 {
     if job.spec.saves() { grace_ms + bytes / ciro_domain::files::RATE_MIN * 3 } else { 0 }
 }
 
-fn lost_run(job: JobId, attempt: u32, worker: WorkerId) -> Command {
+fn lost_attempt(job: JobId, attempt: u32, worker: WorkerId) -> Command {
     info!(job = %job, attempt, worker = %worker, "the worker no longer knows an attempt that it had started");
     Command::Fail(Box::new(Fail {
         job,
@@ -380,7 +380,7 @@ mod tests {
     fn a_run_past_its_time_is_not_renewed_but_a_clock_that_jumps_ends_none() {
         let started = Command::Started { job: JOB, attempt: 1, worker: WORKER };
         let (state, start, mut leases) = (state(LEASE, vec![started]), clock::instant(), Leases::default());
-        let report = ReportedRuns { at: Timestamp(0), seq: 1, running: BTreeSet::from([(JOB, 1)]) };
+        let report = ReportedAttempts { at: Timestamp(0), seq: 1, running: BTreeSet::from([(JOB, 1)]) };
         let reports = BTreeMap::from([(WORKER, report)]);
         let mut judge = |passed: u64, log_secs: u64| {
             let (at, instant) = (Timestamp(log_secs * 1_000), start + Duration::from_secs(passed));
@@ -401,7 +401,7 @@ mod tests {
         let (start, mut leases) = (clock::instant(), Leases::default());
         let mut judge = |state: &State, secs: u64, is_reported: bool| {
             let (at, instant) = (Timestamp(secs * 1_000), start + Duration::from_secs(secs));
-            let report = is_reported.then(|| (WORKER, ReportedRuns { at, seq: 1, running: [(JOB, 1)].into() }));
+            let report = is_reported.then(|| (WORKER, ReportedAttempts { at, seq: 1, running: [(JOB, 1)].into() }));
             let held = leases.read(state, at);
             leases.judge(&held, &report.into_iter().collect(), LeaseInput { at, instant, lease: LEASE })
         };
@@ -416,7 +416,7 @@ mod tests {
     #[test]
     fn a_short_first_lease_is_renewed_when_the_run_lasts() {
         let reports =
-            BTreeMap::from([(WORKER, ReportedRuns { at: Timestamp(0), seq: 1, running: BTreeSet::from([(JOB, 1)]) })]);
+            BTreeMap::from([(WORKER, ReportedAttempts { at: Timestamp(0), seq: 1, running: BTreeSet::from([(JOB, 1)]) })]);
         let renewed_at = |first: Duration, lease: Duration| {
             let started = Command::Started { job: JOB, attempt: 1, worker: WORKER };
             let (state, instant, mut leases) = (state(first, vec![started]), clock::instant(), Leases::default());
@@ -444,7 +444,7 @@ mod tests {
     fn an_assignment_whose_lease_passed_without_a_leader_gets_a_new_one() {
         let (state, start, mut leases) = (state(LEASE / 3, vec![]), clock::instant(), Leases::default());
         let at = Timestamp(millis(LEASE) * 10);
-        let reports = BTreeMap::from([(WORKER, ReportedRuns { at, seq: 1, running: BTreeSet::new() })]);
+        let reports = BTreeMap::from([(WORKER, ReportedAttempts { at, seq: 1, running: BTreeSet::new() })]);
         let mut judge =
             |passed| leases.judge(&held(&state), &reports, LeaseInput { at, instant: start + passed, lease: LEASE });
         assert_eq!(judge(Duration::ZERO), [Command::Renew { job: JOB, attempt: 1, lease_ms: millis(LEASE) }]);

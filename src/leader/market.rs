@@ -97,7 +97,7 @@ pub(super) async fn run(term: TermContext, mut inbox: mpsc::Receiver<BidMessage>
     let mut commits = Commits::default();
     loop {
         applied.borrow_and_update();
-        market.follow_runs(&tasks);
+        market.follow_attempts(&tasks);
         market.announce_members();
         market.wait_for_room(&mut commits).await;
         market.award_after_far_bids(&mut inbox, &mut commits).await;
@@ -180,7 +180,7 @@ impl Market {
     }
 
     /// Reads how runs have ended, also while no job is open, and tells the workers that are paused for their failures.
-    fn follow_runs(&mut self, tasks: &Tasks) {
+    fn follow_attempts(&mut self, tasks: &Tasks) {
         let (client, record) = (&self.term.context.client, &mut self.auctioneer.planner.memory.record);
         let at = client.log_now();
         client.read(|state| record.follow(state, at));

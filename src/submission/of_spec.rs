@@ -155,8 +155,8 @@ impl Submission {
             // Secrets are never shown, and their names alone are no field of a submission.
             E::SecretNames(_) | E::SecretsFile(_) => {}
             // No client has written these. `CheckOf` has the digest of a held output, which clients must not see.
-            E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedRuns(_) => {}
-            E::ExtraRuns(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed | E::Unsaved(_) => {}
+            E::Released(_) | E::EndedParents(_) | E::Checking(_) | E::CheckOf(_) | E::TrustedAttempts(_) => {}
+            E::ExtraAttempts(_) | E::InputKept | E::UsedMs(_) | E::Saving(_) | E::Streamed | E::Unsaved(_) => {}
             E::HourlyParts(_) | E::Confirmed(_) | E::Tokens(_) | E::Suspects(_) | E::ContextAbove(_) => {}
             E::RepeatsFor(_) | E::UntrustedInputs | E::OwnersPrice | E::FromCredit | E::KnownClient => {}
         }

@@ -218,7 +218,7 @@ mod tests {
         let commands = removals(&state);
         assert_eq!(commands.len(), 2);
         apply(&mut state, commands);
-        assert!(state.worker(WORKER).is_none() && state.job(JobId([1; 16])).is_some_and(|job| job.needs_run()));
+        assert!(state.worker(WORKER).is_none() && state.job(JobId([1; 16])).is_some_and(|job| job.needs_attempt()));
         assert_eq!(removals(&state), vec![]);
     }
 

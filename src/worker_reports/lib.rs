@@ -55,7 +55,7 @@ const TOO_OLD: &str = "worker_too_old";
 const MALFORMED: &str = "malformed request";
 
 /// An offence, as a label of `ciro_mesh_offences_total`.
-const REPORT_OF_OTHER_WORKERS_RUN: &str = "anothers_run";
+const REPORT_OF_OTHER_WORKERS_ATTEMPT: &str = "anothers_run";
 
 /// What a node needs beside its state to answer workers.
 pub struct Reception {
@@ -225,7 +225,7 @@ async fn take_reports(
         checks = check_all();
     }
     if checks.iter().any(ReportCheck::is_forged) {
-        blame(REPORT_OF_OTHER_WORKERS_RUN);
+        blame(REPORT_OF_OTHER_WORKERS_ATTEMPT);
     }
     let answers: Vec<Option<Reply>> = checks.into_iter().map(ReportCheck::answer).collect();
     let open = reports.into_iter().zip(&answers).filter(|(_, answer)| answer.is_none()).map(|(report, _)| report);

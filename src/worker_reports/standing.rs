@@ -98,7 +98,7 @@ fn standing(state: &State, id: WorkerId) -> proto::Standing {
 
 /// A rule that compares offers holds for the next job too. The others matter only while their job waits.
 fn refused_job(state: &State, Refused { job, worker, why, .. }: Refused) -> Option<proto::RefusedJob> {
-    let job = state.job(job).filter(|job| job.needs_run() || why.compares_offers())?;
+    let job = state.job(job).filter(|job| job.needs_attempt() || why.compares_offers())?;
     let reason = why.describe(state.worker(worker).map(AsRef::as_ref));
     Some(proto::RefusedJob { r#type: job.spec.kind.clone(), code: why.as_str().to_owned(), reason })
 }

@@ -151,10 +151,10 @@ impl JobView {
         let known = |worker: &Arc<_>| (Arc::clone(worker), state.worker_state(worker));
         let on_market =
             matches!(phase, Phase::Open | Phase::AwaitsVotes | Phase::Disconnected) && job.next_attempt_at <= now;
-        let limit_wait = (on_market && job.needs_run()).then(|| limit::sentence(state, &job)).flatten();
+        let limit_wait = (on_market && job.needs_attempt()).then(|| limit::sentence(state, &job)).flatten();
         let outage = reasons::outage(state, &job, now);
-        let is_offered = on_market && job.needs_run() && limit_wait.is_none() && outage.is_none();
-        let needs_workers = pending || job.needs_run();
+        let is_offered = on_market && job.needs_attempt() && limit_wait.is_none() && outage.is_none();
+        let needs_workers = pending || job.needs_attempt();
         Some(Self {
             workers: if needs_workers { state.expected_workers(now).map(known).collect() } else { vec![] },
             place: is_offered.then(|| state.queue_position(&job, now)),
@@ -182,7 +182,7 @@ impl JobView {
 
 fn explain(glance: &JobView, context: &Context) -> Explanation {
     let JobView { job, now, place, .. } = glance;
-    let (pending, wanting) = (lacks_worker(job.phase(*now)), job.needs_run());
+    let (pending, wanting) = (lacks_worker(job.phase(*now)), job.needs_attempt());
     let leads = ask_leader::leads(&context.client);
     let live = |worker| live(context, leads, worker);
     let mut crowd = Candidates::of(job, &glance.workers, &context.heartbeats, &glance.places, live);
@@ -207,7 +207,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         let is_told = leads && context.lost_bids.preempting_for(job.id).is_none();
         detail.push_str(&room::notes(job, context.lost_bids.set_aside_for(job.id).filter(|_| is_told)));
     }
-    detail.push_str(&notes_on_runs(glance));
+    detail.push_str(&notes_on_attempts(glance));
     let changes = if pending && crowd.fitting == 0 { relaxations::find(&glance.workers, live, job) } else { vec![] };
     let told = if wanting { crowd.told } else { vec![] };
     Explanation {
@@ -232,7 +232,7 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         unjudged,
         changes,
         attempts: attempts::of(job),
-        award: job.leading_run().map(|run| AwardBody::of(job, run)),
+        award: job.leading_attempt().map(|run| AwardBody::of(job, run)),
         winning_prices: bids::winning_prices(job),
         bids_left_out: bids::evidence(job).map_or(0, |evidence| evidence.left_out),
         bids_left_out_because: bids::evidence(job).and_then(|it| it.left_out_for).map(|why| why.describe(None)),
@@ -288,7 +288,7 @@ fn why_pending(glance: &JobView, crowd: &Candidates, heard: Option<&UnplacedRoun
     Some((reason.code(|| Some(offer))?, detail))
 }
 
-fn notes_on_runs(glance: &JobView) -> String {
+fn notes_on_attempts(glance: &JobView) -> String {
     let mut notes = progress(&glance.job);
     if let Some(size) = glance.copied {
         let _ = write!(notes, "; a run has ended, and its output of {size} bytes is being copied into the cluster");
@@ -313,8 +313,8 @@ fn named_module_note(module: Digest) -> String {
 }
 
 fn why(job: &Job) -> (&'static str, String) {
-    let attempt = job.leading_run().map_or(job.attempt, |run| run.attempt);
-    let by = job.leading_run().map_or_else(String::new, |run| format!(" on worker {}", run.award.worker));
+    let attempt = job.leading_attempt().map_or(job.attempt, |run| run.attempt);
+    let by = job.leading_attempt().map_or_else(String::new, |run| format!(" on worker {}", run.award.worker));
     let error = job.error.as_ref().map_or_else(String::new, |error| match error.detail.is_empty() {
         true => format!(": {}", error.code),
         false => format!(": {} ({})", error.detail, error.code),

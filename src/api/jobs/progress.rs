@@ -20,7 +20,7 @@ pub fn of(heartbeats: &Heartbeats, job: &Job) -> Option<Progress> {
 }
 
 fn said(heartbeats: &Heartbeats, job: &Job) -> Option<(u32, Progress)> {
-    let runs: Vec<_> = job.runs_in_force().collect();
+    let runs: Vec<_> = job.attempts_in_force().collect();
     let of = |run: &&Run| Some((run.attempt, heartbeats.progress(run.award.worker, (job.id, run.attempt))?));
     let (attempt, mut progress) = runs.iter().rev().find_map(of).filter(|_| !job.spec.is_judge())?;
     if job.hides_attempt(attempt) {
@@ -32,7 +32,7 @@ fn said(heartbeats: &Heartbeats, job: &Job) -> Option<(u32, Progress)> {
 /// `None` unless the job runs, and was measured a moment ago.
 pub(super) fn utilization(heartbeats: &Heartbeats, job: &Job) -> Option<UtilizationBody> {
     job.spec.resources()?;
-    let run = job.runs_in_force().last().filter(|_| !job.state.is_final())?;
+    let run = job.attempts_in_force().last().filter(|_| !job.state.is_final())?;
     let measured = heartbeats.utilization(run.award.worker, (job.id, run.attempt), clock::instant())?;
     Some(UtilizationBody {
         cpus: json_format::fraction(measured.millicpus),

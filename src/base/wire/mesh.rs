@@ -39,7 +39,7 @@ pub fn payment(state: &State, job: &Job) -> proto::Payment {
 }
 
 /// How a job pays for its newest run.
-pub fn payment_of_run(state: &State, job: &Job) -> proto::Payment {
+pub fn payment_of_attempt(state: &State, job: &Job) -> proto::Payment {
     payment_if(job.spec.is_metered(), state, job)
 }
 

@@ -14,7 +14,7 @@ pub(super) struct Run {
 
 impl Run {
     pub fn of(job: &Job) -> Self {
-        if let Some(award) = job.leading_run().map(|run| &run.award) {
+        if let Some(award) = job.leading_attempt().map(|run| &run.award) {
             return Self {
                 worker: Some(award.worker),
                 assigned_at: Some(json_format::time(award.assigned_at)),
@@ -35,7 +35,7 @@ impl Run {
 
 /// The worker that runs the job, or ran it last.
 pub fn worker_of(job: &Job) -> Option<WorkerId> {
-    if let Some(run) = job.leading_run() {
+    if let Some(run) = job.leading_attempt() {
         return Some(run.award.worker);
     }
     // A pending job has no worker, even if an attempt failed before.

@@ -16,13 +16,13 @@ use crate::connection::typed::Job;
 use crate::terminal::output::{self, say};
 
 /// A timeout of more than this many runs is a risk.
-const RISKY_RUNS: u64 = 30;
+const RISKY_RUN_TIMES: u64 = 30;
 
 /// The risk is trivial if all bids of strangers together are at most this many cents.
 const TRIVIAL_RISK_CENTS: u128 = 500;
 
 /// The proposed timeout: this many runs, and at least the minimum.
-const PROPOSED_RUNS: u64 = 10;
+const PROPOSED_RUN_TIMES: u64 = 10;
 const PROPOSED_MIN_SECS: u64 = 10;
 
 type Warning = fn(&[&Job], Option<&Currency>) -> Option<String>;
@@ -69,8 +69,8 @@ fn of_timeout(jobs: &[&Job], currency: Option<&Currency>) -> Option<String> {
     let bids = by_time.filter_map(|job| Some((amount(&job.price)?, u64::from(job.timeout_secs))));
     let risk: Price = bids.clone().map(|(bid, _)| bid).sum();
     let (bid, timeout_secs) = bids.max()?;
-    let proposed = (longest_ms * PROPOSED_RUNS).div_ceil(1_000).max(PROPOSED_MIN_SECS);
-    let is_far_too_long = timeout_secs * 1_000 > longest_ms * RISKY_RUNS && proposed < timeout_secs;
+    let proposed = (longest_ms * PROPOSED_RUN_TIMES).div_ceil(1_000).max(PROPOSED_MIN_SECS);
+    let is_far_too_long = timeout_secs * 1_000 > longest_ms * RISKY_RUN_TIMES && proposed < timeout_secs;
     (is_far_too_long && risk.0 > TRIVIAL_RISK_CENTS * currency::cent(currency).0).then(|| {
         format!(
             "warning: strangers bill these jobs by time, so each can cost up to {} for its timeout of {}. The longest \

@@ -17,7 +17,7 @@ use crate::{Job, JobId, JobState, WorkerId};
 
 impl Applier<'_> {
     pub(super) fn fail(&mut self, fail: &Fail, duration_ms: Option<u64>) -> Reply {
-        let (job, _) = self.current_run(fail.job, fail.attempt, Some(fail.worker))?;
+        let (job, _) = self.current_attempt(fail.job, fail.attempt, Some(fail.worker))?;
         let error = job.visible_error(fail.attempt, JobError { code: fail.code.clone(), detail: cut(&fail.detail) });
         if self.state.is_too_long(job, &error) {
             return self.refuse_long_request(fail, error);
@@ -38,7 +38,7 @@ impl Applier<'_> {
                 self.decide(fail.job, fail.attempt, End::Failed { error, is_retryable: false, duration_ms: None })?
             }
         };
-        self.reconnect_run(fail.job, fail.attempt)?;
+        self.reconnect_attempt(fail.job, fail.attempt)?;
         if let Some(moved) = moved {
             self.change(fail.job, |job| moved.note(job))?;
         }
@@ -47,7 +47,7 @@ impl Applier<'_> {
 
     /// Ends a run of `worker` that has not failed.
     pub(super) fn end_attempt(&mut self, id: JobId, attempt: u32, worker: WorkerId, end: End) -> Reply {
-        self.current_run(id, attempt, Some(worker))?;
+        self.current_attempt(id, attempt, Some(worker))?;
         if matches!(end, End::Lost { .. } | End::Replaced) {
             self.count_lost(worker, id);
         }
@@ -56,7 +56,7 @@ impl Applier<'_> {
     }
 
     fn decide(&self, id: JobId, attempt: u32, end: End) -> Result<Decision, Rejection> {
-        let (job, run) = self.current_run(id, attempt, None)?;
+        let (job, run) = self.current_attempt(id, attempt, None)?;
         let (now, worker) = (self.state.now, run.award.worker);
         let is_believed = self.state.access().is_closed() || self.state.worker(worker).is_some_and(|it| it.is_proven());
         let repeats_early_failures = self.state.follows(Rule::RepeatEarlyFailures);
@@ -81,7 +81,7 @@ impl Applier<'_> {
         let is_counted = spec.container().is_none() || fail.code != crate::jobs::container::IMAGE_UNAVAILABLE;
         let fact = fact.filter(|_| !spec.is_judge());
         let is_suspect = spec.model().is_some() && self.state.follows(Rule::WholeAnswers) && is_suspicious(fail);
-        self.reconnect_run(fail.job, fail.attempt)?;
+        self.reconnect_attempt(fail.job, fail.attempt)?;
         if is_suspect {
             self.change(fail.job, |job| job.add_suspect(fail.worker))?;
         }

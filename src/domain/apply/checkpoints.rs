@@ -58,7 +58,7 @@ impl Applier<'_> {
         if counts_after_cancel {
             self.job(id)?.awaits_save(attempt, worker, 0, self.state.now).map_err(invalid)?;
         } else {
-            self.current_run(id, attempt, Some(worker))?;
+            self.current_attempt(id, attempt, Some(worker))?;
         }
         self.change_checkpoints(id, |spec| {
             spec.change_notes(|notes| {
@@ -253,7 +253,7 @@ impl Applier<'_> {
 
     /// Records that an attempt has failed to start from a checkpoint, and drops what it has saved at its exit.
     pub(super) fn note_failed_start(&mut self, id: JobId, attempt: u32, from: SaveId, gives_up: bool) -> Reply {
-        let worker = self.current_run(id, attempt, None)?.1.award.worker;
+        let worker = self.current_attempt(id, attempt, None)?.1.award.worker;
         self.change_checkpoints(id, |spec| {
             spec.forget_checkpoints(|it| it.attempt == attempt);
             spec.change_notes(|notes| notes.failed_starts.push((from, worker)));

@@ -16,19 +16,19 @@ use crate::jobs::attempt::Run;
 
 impl Applier<'_> {
     /// Marks a run as disconnected, so that its place is open to others.
-    pub(super) fn disconnect_run(&mut self, id: JobId, attempt: u32, error: JobError) -> Reply {
+    pub(super) fn disconnect_attempt(&mut self, id: JobId, attempt: u32, error: JobError) -> Reply {
         let now = self.state.now;
         self.transition(id, Some(attempt), Cause::WorkerLost, |job| {
             job.error = Some(error.into());
-            if let Some(run) = run_of(job, attempt) {
+            if let Some(run) = attempt_of(job, attempt) {
                 run.voting.get_or_insert_default().waits_since = Some(now);
             }
-            job.state = job.state_of_runs();
+            job.state = job.state_of_attempts();
         })
     }
 
     /// Continues a disconnected run, after its worker has reported.
-    pub(super) fn reconnect_run(&mut self, id: JobId, attempt: u32) -> Result<(), Rejection> {
+    pub(super) fn reconnect_attempt(&mut self, id: JobId, attempt: u32) -> Result<(), Rejection> {
         if !self.job(id)?.run(attempt).is_some_and(Run::is_disconnected) {
             return Ok(());
         }
@@ -37,18 +37,18 @@ impl Applier<'_> {
                 job.error = None;
             }
             let is_redundant = job.spec.redundancy > 1;
-            if let Some(run) = run_of(job, attempt) {
+            if let Some(run) = attempt_of(job, attempt) {
                 run.voting = run.voting.take().filter(|_| is_redundant);
                 run.voting.iter_mut().for_each(|voting| voting.waits_since = None);
             }
-            job.state = job.state_of_runs();
+            job.state = job.state_of_attempts();
         });
         regained.map(drop)
     }
 
     /// Makes room for another run: if there is none, the oldest disconnected run is lost.
-    pub(super) fn evict_disconnected_run(&mut self, id: JobId) -> Result<(), Rejection> {
-        let Some(run) = self.job(id)?.run_to_replace() else { return Ok(()) };
+    pub(super) fn evict_disconnected_attempt(&mut self, id: JobId) -> Result<(), Rejection> {
+        let Some(run) = self.job(id)?.attempt_to_replace() else { return Ok(()) };
         self.end_attempt(id, run.attempt, run.award.worker, End::Replaced).map(drop)
     }
 
@@ -62,6 +62,6 @@ impl Applier<'_> {
     }
 }
 
-fn run_of(job: &mut Job, attempt: u32) -> Option<&mut Run> {
+fn attempt_of(job: &mut Job, attempt: u32) -> Option<&mut Run> {
     job.runs.iter_mut().find(|run| run.attempt == attempt)
 }

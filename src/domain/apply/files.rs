@@ -145,18 +145,18 @@ impl Applier<'_> {
     /// Lets a result wait until its output is copied from the worker. The first result of a run counts.
     pub(super) fn produce(&mut self, result: &Complete) -> Reply {
         let (id, attempt) = (result.job, result.attempt);
-        self.current_run(id, attempt, Some(result.worker))?;
+        self.current_attempt(id, attempt, Some(result.worker))?;
         if self.state.files.produced_by(id, attempt).is_some() {
             return Ok(Applied::Unchanged);
         }
-        self.reconnect_run(id, attempt)?;
+        self.reconnect_attempt(id, attempt)?;
         self.started(id, attempt, result.worker)?;
         self.state.files.produced.insert((id, attempt), Arc::new(result.clone()));
         Ok(Applied::Job { job: id, state: self.job(id)?.state })
     }
 
     fn accept_output(&mut self, id: JobId, attempt: u32, copies: Option<&Copies>) -> Reply {
-        let (job, _) = self.current_run(id, attempt, None)?;
+        let (job, _) = self.current_attempt(id, attempt, None)?;
         let kind = if job.lot().is_some() { Kind::Held } else { Kind::Output };
         let no_result = || Rejection::Invalid(format!("attempt {attempt} of job {id} has no result"));
         let result = self.state.files.produced_by(id, attempt).cloned().ok_or_else(no_result)?;

@@ -1,6 +1,6 @@
 //! Commands on jobs: submission, award, attempts, end.
 //!
-//! Every message about an attempt carries its number. [`Applier::current_run`] rejects those about attempts that are
+//! Every message about an attempt carries its number. [`Applier::current_attempt`] rejects those about attempts that are
 //! not in force.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
 use crate::jobs::messages::{Complete, Submit};
 use crate::jobs::phase::Phase;
-use crate::jobs::attempt::{Run, RunVote, Vote};
+use crate::jobs::attempt::{Run, AttemptVote, Vote};
 use crate::journal::Event;
 use crate::market::auction::{PackedEvidence, verify};
 use crate::market::fair_queueing::{Owner, share};
@@ -186,7 +186,7 @@ impl Applier<'_> {
     }
 
     pub(super) fn note_calls(&mut self, id: JobId, note: crate::jobs::calls::CallsNote) -> Reply {
-        self.current_run(id, note.attempt, None)?;
+        self.current_attempt(id, note.attempt, None)?;
         self.change(id, |job| job.note_calls(note))
     }
 
@@ -206,7 +206,7 @@ impl Applier<'_> {
             return Err(Rejection::Finished { job: id, state: job.state });
         }
         let overdue = job.spec.deadline.is_some_and(|deadline| deadline <= now);
-        if !job.needs_run() || job.next_attempt_at > now || overdue || !self.state.has_vote_capacity(job) {
+        if !job.needs_attempt() || job.next_attempt_at > now || overdue || !self.state.has_vote_capacity(job) {
             return Err(Rejection::NotOpen { job: id });
         }
         let next = next_attempt(job);
@@ -228,7 +228,7 @@ impl Applier<'_> {
         }
         let is_redundant = job.spec.redundancy > 1;
         let (region, country) = (known.location.region.clone(), known.location.country.clone());
-        let voting = is_redundant.then(|| Box::new(RunVote { region, country, ..RunVote::default() }));
+        let voting = is_redundant.then(|| Box::new(AttemptVote { region, country, ..AttemptVote::default() }));
         let evidence = evidence.cloned();
         let lease_until = now.after_ms(lease_ms);
         let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
@@ -236,7 +236,7 @@ impl Applier<'_> {
         let (token_prices, level) = (known.capabilities.token_prices(&job.spec), self.state.level);
         let is_billed_by_time = self.state.access.is_closed() && known.capabilities.rent(&job.spec).0 > 0;
         let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
-        self.evict_disconnected_run(id)?;
+        self.evict_disconnected_attempt(id)?;
         self.note_shortage(id, None);
         self.choose_start(id, attempt, worker)?;
         self.transition(id, Some(attempt), Cause::Awarded, |job| {
@@ -253,7 +253,7 @@ impl Applier<'_> {
             if is_trusted {
                 job.set_trusted(attempt, true, level);
             }
-            job.state = job.state_of_runs();
+            job.state = job.state_of_attempts();
         })
     }
 
@@ -285,26 +285,26 @@ impl Applier<'_> {
     }
 
     pub(super) fn started(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
-        let (_, run) = self.current_run(id, attempt, Some(worker))?;
+        let (_, run) = self.current_attempt(id, attempt, Some(worker))?;
         if run.award.started_at.is_some() {
             return Ok(Applied::Unchanged);
         }
         let now = self.state.now;
         self.transition(id, Some(attempt), Cause::Started, |job| {
             start(job, attempt, now);
-            job.state = job.state_of_runs();
+            job.state = job.state_of_attempts();
         })
     }
 
     /// Extends a lease. It is never shortened: a renewal that was delayed must not undo a later one.
     pub(super) fn renew(&mut self, id: JobId, attempt: u32, lease_ms: u64) -> Reply {
-        self.current_run(id, attempt, None)?;
+        self.current_attempt(id, attempt, None)?;
         let (now, term) = (self.state.now, self.position.term);
         let until = now.after_ms(lease_ms);
         let keeps_time = self.state.follows(Rule::KnownTime);
         self.change(id, |job| {
             if keeps_time {
-                job.confirm_run(now, term, |job, run| job.known_ms(run, now, term));
+                job.confirm_attempt(now, term, |job, run| job.known_ms(run, now, term));
             }
             if let Some(award) = award_of(job, attempt) {
                 award.lease_until = award.lease_until.max(until);
@@ -313,7 +313,7 @@ impl Applier<'_> {
     }
 
     pub(super) fn expire(&mut self, id: JobId, attempt: u32) -> Reply {
-        let award = &self.current_run(id, attempt, None)?.1.award;
+        let award = &self.current_attempt(id, attempt, None)?.1.award;
         let (worker, until) = (award.worker, award.lease_until);
         if until > self.state.now {
             return Err(Rejection::LeaseHolds { job: id });
@@ -327,7 +327,7 @@ impl Applier<'_> {
     }
 
     pub(super) fn decline(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
-        let job = self.current_run(id, attempt, Some(worker))?.0;
+        let job = self.current_attempt(id, attempt, Some(worker))?.0;
         let is_handed_back = job.state == JobState::Running && job.spec.save_every_secs().is_some();
         if !(is_handed_back && self.state.follows(Rule::CheckpointHistory)) {
             self.rate(worker, id, Fact::Declined);
@@ -356,7 +356,7 @@ impl Applier<'_> {
 
     pub(super) fn accept_result(&mut self, complete: &Complete) -> Reply {
         let id = complete.job;
-        let (job, run) = self.current_run(id, complete.attempt, Some(complete.worker))?;
+        let (job, run) = self.current_attempt(id, complete.attempt, Some(complete.worker))?;
         let ended_at = self.without_delays(job, run, complete.kept_size, self.state.now);
         let (compared, late) = (job.spec.redundancy > 1, is_late(&run.award, ended_at));
         let outcome = Outcome {
@@ -380,7 +380,7 @@ impl Applier<'_> {
         if job.hourly_part(run).is_some() {
             self.change(id, |job| job.record_hourly_time(complete.attempt, complete.duration_ms, now))?;
         }
-        self.reconnect_run(id, complete.attempt)?;
+        self.reconnect_attempt(id, complete.attempt)?;
         if let Some(lot) = lot {
             return self.hold_result(id, lot, outcome, &complete.output);
         }
@@ -428,7 +428,7 @@ impl Applier<'_> {
     }
 
     /// The job and its run `attempt`, if that is in force and, when given, `worker` holds it.
-    pub(super) fn current_run(
+    pub(super) fn current_attempt(
         &self,
         id: JobId,
         attempt: u32,

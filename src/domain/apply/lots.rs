@@ -39,7 +39,7 @@ impl Applier<'_> {
     /// Fails if the job is checked, and no registered trusted worker could do that.
     pub(super) fn ensure_checkable(&self, id: JobId, spec: &JobSpec) -> Result<(), Rejection> {
         let Some(check) = spec.check() else { return Ok(()) };
-        if check.needs_trusted_runs() {
+        if check.needs_trusted_attempts() {
             self.ensure_trusted_fits(spec.clone())?;
         }
         if check.judge.is_some() {
@@ -193,7 +193,7 @@ impl Applier<'_> {
 
     /// Whether trusted workers can take the job over from strangers.
     pub(super) fn has_trusted_fallback(&self, job: &Job) -> bool {
-        job.spec.check().is_some_and(|check| check.needs_trusted_runs())
+        job.spec.check().is_some_and(|check| check.needs_trusted_attempts())
             || self.state.trusted_workers().any(|worker| may_win(&job.spec, worker, None))
     }
 

@@ -25,13 +25,13 @@ impl Applier<'_> {
     }
 
     fn ensure_request(&self, id: JobId, attempt: u32) -> Result<(), Rejection> {
-        let (job, _) = self.current_run(id, attempt, None)?;
+        let (job, _) = self.current_attempt(id, attempt, None)?;
         job.spec.model().map(drop).ok_or_else(|| Rejection::Invalid(format!("job {id} names no model")))
     }
 
     /// Binds a streamed job to the attempt that its client reads.
     pub(super) fn note_streamed(&mut self, id: JobId, attempt: u32) -> Reply {
-        let (job, run) = self.current_run(id, attempt, None)?;
+        let (job, run) = self.current_attempt(id, attempt, None)?;
         if !job.spec.can_be_streamed() {
             return Err(Rejection::Invalid(format!("job {id} cannot be streamed")));
         }

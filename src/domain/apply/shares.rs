@@ -54,7 +54,7 @@ impl Applier<'_> {
             return Ok(());
         }
         let holding = self.state.holding(self.state.claimant(job));
-        let counts_breaks = self.state.follows(Rule::BreaksKeepLimit) && job.run_to_replace().is_none();
+        let counts_breaks = self.state.follows(Rule::BreaksKeepLimit) && job.attempt_to_replace().is_none();
         let held = if counts_breaks { holding.ordinary.plus(holding.disconnected) } else { holding.ordinary };
         let Some((_, passed)) = self.passed_limit(job.source, &job.spec, held) else { return Ok(()) };
         Err(Rejection::AboveLimit(format!("the client's jobs use its limit of {passed}")))

@@ -28,7 +28,7 @@ impl Applier<'_> {
         self.note_standing(id);
         for job in self.held_by(id) {
             let Some((known, worker)) = self.state.job(job).zip(self.state.worker(id)) else { continue };
-            let Some(attempt) = known.run_of(id).map(|run| run.attempt) else { continue };
+            let Some(attempt) = known.attempt_of(id).map(|run| run.attempt) else { continue };
             if !known.was_trusted(attempt) {
                 continue;
             }
@@ -50,7 +50,7 @@ impl Applier<'_> {
         }
         self.distrust_worker(id);
         for job in self.held_by(id) {
-            if let Some(run) = self.state.job(job).and_then(|job| job.run_of(id)) {
+            if let Some(run) = self.state.job(job).and_then(|job| job.attempt_of(id)) {
                 drop(self.end_attempt(job, run.attempt, id, End::Returned));
             }
         }

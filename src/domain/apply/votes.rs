@@ -15,7 +15,7 @@ use crate::command::{Applied, Reply};
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, Job, JobError, JobState};
 use crate::jobs::retry_delay::retry_delay_ms;
-use crate::jobs::attempt::{EXTRA_RUNS_MAX, Run, Tally, Vote};
+use crate::jobs::attempt::{EXTRA_ATTEMPTS_MAX, Run, Tally, Vote};
 use crate::workers::matching::may_win;
 use crate::workers::reputation::{Fact, is_banned, is_late};
 use crate::workers::worker::{Liveness, Worker};
@@ -40,14 +40,14 @@ impl Applier<'_> {
         self.transition(id, Some(attempt), cause, |job| {
             start(job, attempt, now);
             cast(job, attempt, vote, now);
-            job.state = job.state_of_runs();
+            job.state = job.state_of_attempts();
         })
     }
 
     /// `last` is the attempt that has just voted.
     fn count_votes(&mut self, id: JobId, last: Option<u32>) -> Reply {
         let job = self.job(id)?;
-        let extra_runs = job.extra_runs();
+        let extra_attempts = job.extra_attempts();
         match job.tally() {
             Tally::Open => Ok(Applied::Job { job: id, state: job.state }),
             Tally::Agreed(digest) => self.accept_majority(id, digest),
@@ -56,10 +56,10 @@ impl Applier<'_> {
             }
             Tally::Hung
                 if self.state.level >= MARKET
-                    && extra_runs < EXTRA_RUNS_MAX
+                    && extra_attempts < EXTRA_ATTEMPTS_MAX
                     && self.voters_left(job).next().is_some() =>
             {
-                self.change(id, |job| job.spec.set_extension(JobExtension::ExtraRuns(extra_runs + 1)))
+                self.change(id, |job| job.spec.set_extension(JobExtension::ExtraAttempts(extra_attempts + 1)))
             }
             Tally::Hung => self.end_round_undecided(id),
         }
@@ -84,7 +84,7 @@ impl Applier<'_> {
             Tally::Agreed(_) | Tally::Fails(_) => {
                 self.count_votes(id, job.runs.iter().rfind(|run| run.vote().is_some()).map(|run| run.attempt))
             }
-            _ if job.needs_run() && self.voters_left(job).any(is_busy) => {
+            _ if job.needs_attempt() && self.voters_left(job).any(is_busy) => {
                 self.change(id, |job| job.next_attempt_at = now)
             }
             _ => self.end_round_undecided(id),
@@ -152,7 +152,7 @@ impl Applier<'_> {
             job.failures = failures;
             job.error = Some(error.into());
             job.clear_round();
-            job.state = job.state_of_runs();
+            job.state = job.state_of_attempts();
             job.next_attempt_at = next;
         })
     }
@@ -176,7 +176,7 @@ fn cast(job: &mut Job, attempt: u32, vote: Vote, now: Timestamp) {
 
 fn no_quorum(job: &Job) -> JobError {
     let votes = job.runs.iter().filter(|run| run.vote().is_some()).count();
-    let (wanted, asked) = (job.quorum(), job.runs_max());
+    let (wanted, asked) = (job.quorum(), job.attempts_max());
     let why = match job.tally() {
         Tally::Open => "and nobody was found to go on",
         _ => "and they can not agree any more",

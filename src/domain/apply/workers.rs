@@ -167,7 +167,7 @@ impl Applier<'_> {
         let state = &self.state;
         let last = state.worker(id).and_then(|worker| worker.changes.last());
         last.is_some_and(|last| last.fact == Fact::Lost && state.now.since(last.at) < SAME_LOSS_MS)
-            && state.job(job).is_some_and(|job| job.run_of(id).is_some_and(|run| state.could_wait(job, &run.award)))
+            && state.job(job).is_some_and(|job| job.attempt_of(id).is_some_and(|run| state.could_wait(job, &run.award)))
     }
 
     pub(super) fn rate(&mut self, id: WorkerId, job: JobId, fact: Fact) {
@@ -226,11 +226,11 @@ impl Applier<'_> {
     /// worker is gone `for_good`.
     fn hand_back(&mut self, id: WorkerId, why: &str, for_good: bool) -> Result<(), Rejection> {
         for job in self.held_by(id) {
-            let held = self.job(job)?.run_of(id).map(|run| (run.attempt, run.award.started_at.is_some()));
+            let held = self.job(job)?.attempt_of(id).map(|run| (run.attempt, run.award.started_at.is_some()));
             let Some((attempt, begun)) = held else { continue };
             let error = JobError { code: LOST.to_owned(), detail: format!("worker {id} is gone: {why}") };
             if begun && !for_good {
-                self.disconnect_run(job, attempt, error)?;
+                self.disconnect_attempt(job, attempt, error)?;
                 continue;
             }
             self.end_attempt(job, attempt, id, End::Lost { error, cause: Cause::WorkerLost })?;
@@ -241,8 +241,8 @@ impl Applier<'_> {
     /// Continues the disconnected runs of a worker that is back.
     fn take_back(&mut self, id: WorkerId) -> Result<(), Rejection> {
         for job in self.held_by(id) {
-            if let Some(attempt) = self.job(job)?.run_of(id).map(|run| run.attempt) {
-                self.reconnect_run(job, attempt)?;
+            if let Some(attempt) = self.job(job)?.attempt_of(id).map(|run| run.attempt) {
+                self.reconnect_attempt(job, attempt)?;
             }
         }
         Ok(())

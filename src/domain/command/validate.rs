@@ -368,7 +368,7 @@ fn job_extension(extension: &JobExtension) -> CheckResult {
             all.iter().all(is_valid) && all.iter().map(|of| of.jobs.len().max(1)).sum::<usize>() <= PARENTS_MAX
         }
         JobExtension::Released(_) | JobExtension::Checking(_) | JobExtension::CheckOf(_) => true,
-        JobExtension::TrustedRuns(_) | JobExtension::ExtraRuns(_) | JobExtension::InputKept => true,
+        JobExtension::TrustedAttempts(_) | JobExtension::ExtraAttempts(_) | JobExtension::InputKept => true,
         JobExtension::UsedMs(_) | JobExtension::Saving(_) | JobExtension::Streamed => true,
         JobExtension::HourlyParts(_) | JobExtension::Confirmed(_) | JobExtension::Prepaid(_) => true,
         JobExtension::Payees(_) | JobExtension::Tokens(_) => true,

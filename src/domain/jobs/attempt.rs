@@ -6,7 +6,7 @@
 //! worker was found for a long time, the round ends without a decision: all its runs end, and the next round begins
 //! if the job may fail again.
 //!
-//! From feature level 4 on, a round without a possible majority first gets up to [`EXTRA_RUNS_MAX`] more runs, and
+//! From feature level 4 on, a round without a possible majority first gets up to [`EXTRA_ATTEMPTS_MAX`] more runs, and
 //! keeps its votes. The votes of trusted workers outweigh those of strangers.
 //!
 //! A job without redundancy has one run, and no vote except a [held result](crate::trust::check).
@@ -18,7 +18,7 @@
 //!
 //! * A worker has at most one run, and so one vote, per round of a job.
 //! * A vote never changes.
-//! * There are at most [`Job::runs_max`] runs and votes together, disconnected runs included.
+//! * There are at most [`Job::attempts_max`] runs and votes together, disconnected runs included.
 //! * A run is disconnected exactly as long as its worker is offline.
 //!
 //! Absent: consequences for the workers, which `apply` decides.
@@ -42,7 +42,7 @@ use crate::workers::worker::Worker;
 pub const STALLED_MS: u64 = 300_000;
 
 /// Runs that split votes can add to one round.
-pub const EXTRA_RUNS_MAX: u8 = 2;
+pub const EXTRA_ATTEMPTS_MAX: u8 = 2;
 
 /// One award and its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,12 +50,12 @@ pub struct Run {
     pub attempt: u32,
     pub award: Award,
     /// Only with redundancy, while disconnected, or while its result is held.
-    pub voting: Option<Box<RunVote>>,
+    pub voting: Option<Box<AttemptVote>>,
 }
 
 /// The additional data of a run with redundancy, or of one that is disconnected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RunVote {
+pub struct AttemptVote {
     /// Declared location of the worker at the time of the award; only with redundancy.
     pub region: String,
     pub country: String,
@@ -126,36 +126,36 @@ impl Job {
         usize::from(self.spec.redundancy.max(1))
     }
 
-    pub fn extra_runs(&self) -> u8 {
-        self.spec.extra_runs().unwrap_or(0)
+    pub fn extra_attempts(&self) -> u8 {
+        self.spec.extra_attempts().unwrap_or(0)
     }
 
     /// Number of runs in the current round.
-    pub fn runs_max(&self) -> usize {
-        self.redundancy() + usize::from(self.extra_runs())
+    pub fn attempts_max(&self) -> usize {
+        self.redundancy() + usize::from(self.extra_attempts())
     }
 
     /// Drops the runs and votes of the current round.
     pub(crate) fn clear_round(&mut self) {
-        use JobExtension::{ContextAbove, ExtraRuns, Streamed, Suspects};
+        use JobExtension::{ContextAbove, ExtraAttempts, Streamed, Suspects};
         self.runs = Vec::new();
-        self.spec.remove_extensions(|it| matches!(it, ExtraRuns(_) | Streamed | Suspects(_) | ContextAbove(_)));
+        self.spec.remove_extensions(|it| matches!(it, ExtraAttempts(_) | Streamed | Suspects(_) | ContextAbove(_)));
     }
 
     /// Whether the worker of this attempt was trusted while it ran.
     pub fn was_trusted(&self, attempt: u32) -> bool {
-        self.spec.trusted_runs().contains(&attempt)
+        self.spec.trusted_attempts().contains(&attempt)
     }
 
-    /// Whether the worker of the [leading run](Self::leading_run) was trusted.
+    /// Whether the worker of the [leading run](Self::leading_attempt) was trusted.
     pub fn has_trusted_worker(&self) -> bool {
-        self.leading_run().is_some_and(|run| self.was_trusted(run.attempt))
+        self.leading_attempt().is_some_and(|run| self.was_trusted(run.attempt))
     }
 
     /// Whether a stranger has made a checkpoint of the job, or an output that it got from a parent.
     pub fn rests_on_strangers(&self) -> bool {
-        let is_own = |attempt| self.leading_run().is_some_and(|run| run.attempt == attempt);
-        let mut earlier = self.paid_runs().iter().map(|paid| paid.run.attempt).filter(|attempt| !is_own(*attempt));
+        let is_own = |attempt| self.leading_attempt().is_some_and(|run| run.attempt == attempt);
+        let mut earlier = self.paid_attempts().iter().map(|paid| paid.run.attempt).filter(|attempt| !is_own(*attempt));
         self.spec.has_untrusted_inputs() || earlier.any(|attempt| !self.was_trusted(attempt))
     }
 
@@ -167,12 +167,12 @@ impl Job {
     /// Also forgets the attempts that the history no longer has, unless they have saved work.
     pub(crate) fn set_trusted(&mut self, attempt: u32, is_trusted: bool, level: u32) {
         let has_saved = |attempt| {
-            level >= Rule::TrustedInputs.level() && self.paid_runs().iter().any(|it| it.run.attempt == attempt)
+            level >= Rule::TrustedInputs.level() && self.paid_attempts().iter().any(|it| it.run.attempt == attempt)
         };
         let is_known = |attempt| self.worker_of(attempt).is_some() || has_saved(attempt);
-        let others = self.spec.trusted_runs().iter().copied().filter(|it| *it != attempt && is_known(*it));
+        let others = self.spec.trusted_attempts().iter().copied().filter(|it| *it != attempt && is_known(*it));
         let attempts = others.chain(is_trusted.then_some(attempt)).collect();
-        self.spec.set_extension(JobExtension::TrustedRuns(attempts));
+        self.spec.set_extension(JobExtension::TrustedAttempts(attempts));
     }
 
     /// Number of equal votes that decide.
@@ -191,41 +191,41 @@ impl Job {
     }
 
     /// Runs without a vote of an unfinished job, disconnected ones included.
-    pub fn runs_held(&self) -> impl Iterator<Item = &Run> {
+    pub fn held_attempts(&self) -> impl Iterator<Item = &Run> {
         let going = !self.state.is_final();
         self.runs.iter().filter(move |run| going && run.vote().is_none())
     }
 
     /// Runs whose workers are online.
-    pub fn runs_in_force(&self) -> impl Iterator<Item = &Run> {
-        self.runs_held().filter(|run| !run.is_disconnected())
+    pub fn attempts_in_force(&self) -> impl Iterator<Item = &Run> {
+        self.held_attempts().filter(|run| !run.is_disconnected())
     }
 
     /// The disconnected run whose place the next award takes, since the job has no room for another run.
-    pub(crate) fn run_to_replace(&self) -> Option<&Run> {
-        self.runs_held().find(|run| run.is_disconnected()).filter(|_| self.runs.len() >= self.runs_max())
+    pub(crate) fn attempt_to_replace(&self) -> Option<&Run> {
+        self.held_attempts().find(|run| run.is_disconnected()).filter(|_| self.runs.len() >= self.attempts_max())
     }
 
     /// The held run with this attempt number.
     pub fn run(&self, attempt: u32) -> Option<&Run> {
-        self.runs_held().find(|run| run.attempt == attempt)
+        self.held_attempts().find(|run| run.attempt == attempt)
     }
 
     /// The run that this worker holds.
-    pub fn run_of(&self, worker: WorkerId) -> Option<&Run> {
-        self.runs_held().find(|run| run.award.worker == worker)
+    pub fn attempt_of(&self, worker: WorkerId) -> Option<&Run> {
+        self.held_attempts().find(|run| run.award.worker == worker)
     }
 
     /// Whether another run is to be awarded, now or at `next_attempt_at`. Replacing a disconnected run counts as a
     /// failure, so one must be left.
-    pub fn needs_run(&self) -> bool {
+    pub fn needs_attempt(&self) -> bool {
         let disconnected = self.runs.iter().filter(|run| run.is_disconnected()).count();
         let unsaved = self.runs.iter().filter(|run| run.is_disconnected() && !self.has_saved(run.attempt)).count();
         let lost = u32::try_from(unsaved).unwrap_or(u32::MAX);
         !self.awaits_chain
             && !self.spec.awaits_parents()
             && !self.state.is_final()
-            && self.runs.len() - disconnected < self.runs_max()
+            && self.runs.len() - disconnected < self.attempts_max()
             && self.failures.saturating_add(lost) < self.failures_max()
             && self.budget_obstacle().is_none()
             && !self.spec.is_streamed()
@@ -284,7 +284,7 @@ impl Job {
 
     /// When the voting round ends if no further run is awarded. Only for jobs with votes and no run in force.
     pub(crate) fn vote_stalls_at(&self) -> Option<Timestamp> {
-        if self.spec.redundancy <= 1 || self.state.is_final() || self.runs_in_force().next().is_some() {
+        if self.spec.redundancy <= 1 || self.state.is_final() || self.attempts_in_force().next().is_some() {
             return None;
         }
         let voted = self.runs.iter().filter_map(Run::voted_at).max()?;
@@ -293,10 +293,10 @@ impl Job {
 
     /// The run that represents the job: the one with the accepted result, else the newest in force, else the last
     /// run of a finished job.
-    pub fn leading_run(&self) -> Option<&Run> {
+    pub fn leading_attempt(&self) -> Option<&Run> {
         let accepted = self.outcome.as_ref().map(|outcome| outcome.attempt);
         let ended = self.runs.last().filter(|_| self.state.is_final());
-        let newest = || self.runs_in_force().last().or(ended);
+        let newest = || self.attempts_in_force().last().or(ended);
         self.runs.iter().find(|run| Some(run.attempt) == accepted).or_else(newest)
     }
 
@@ -335,11 +335,11 @@ impl Job {
     }
 
     /// The state of an unfinished job, as it follows from its runs.
-    pub(crate) fn state_of_runs(&self) -> JobState {
-        if self.runs_in_force().next().is_none() {
+    pub(crate) fn state_of_attempts(&self) -> JobState {
+        if self.attempts_in_force().next().is_none() {
             return JobState::Pending;
         }
-        let started = self.runs_in_force().any(|run| run.award.started_at.is_some());
+        let started = self.attempts_in_force().any(|run| run.award.started_at.is_some());
         if started { JobState::Running } else { JobState::Assigned }
     }
 
@@ -388,7 +388,7 @@ impl Job {
         match (most, failed) {
             (Some((digest, votes)), _) if *votes >= self.quorum() => Tally::Agreed(*digest),
             (_, Some(error)) if failures >= self.quorum() => Tally::Fails(error.clone()),
-            _ if lead + self.runs_max().saturating_sub(cast) >= self.quorum() => Tally::Open,
+            _ if lead + self.attempts_max().saturating_sub(cast) >= self.quorum() => Tally::Open,
             _ => Tally::Hung,
         }
     }

@@ -232,7 +232,7 @@ impl Job {
     /// Whether a metered job still has its one repeat after an early failure. A run that has saved more than
     /// [`EARLY_MS`] of work gives it another. Any checkpoint would not do, because a failing run stores one too.
     pub fn may_repeat_early_failure(&self) -> bool {
-        let worked = self.paid_runs().iter().rfind(|paid| paid.used_ms >= EARLY_MS.into());
+        let worked = self.paid_attempts().iter().rfind(|paid| paid.used_ms >= EARLY_MS.into());
         let saved = worked.map_or(0, |paid| paid.run.attempt);
         let mut lines = self.history.iter().rev().take_while(|line| line.cause != Cause::Reopened);
         let was_repeated = lines.any(|line| line.cause == Cause::Failed && line.attempt >= saved);
@@ -365,7 +365,7 @@ pub(crate) fn interrupted_ms(
     term: Option<u64>,
     is_cut: bool,
 ) -> Option<u64> {
-    let run = job.runs_in_force().next().filter(|_| job.lot().is_none())?;
+    let run = job.attempts_in_force().next().filter(|_| job.lot().is_none())?;
     let since_start_ms = now.since(run.award.started_at?);
     let ran_ms = result_ms.unwrap_or_else(|| term.map_or(since_start_ms, |term| job.known_ms(run, now, term)));
     match closed_stream_ms(job) {

@@ -38,7 +38,7 @@ pub(crate) const MAX_PRICE_USED: &str = "the attempts have used up max_price";
 /// The contract pays at most this many workers for one job.
 pub const PAYEES_MAX: usize = 8;
 /// Bounds the record of a job whose workers ask for nothing.
-pub const PAID_RUNS_MAX: usize = 64;
+pub const PAID_ATTEMPTS_MAX: usize = 64;
 /// Saves of an attempt beside one for each interval: before and after its program is stopped, and one for drift.
 const EXTRA_SAVES: u64 = 3;
 
@@ -105,7 +105,7 @@ pub struct Checkpoint {
 
 /// A run, without the evidence of its award, and the time that it is paid for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PaidRun {
+pub struct PaidAttempt {
     pub run: Run,
     pub used_ms: u64,
 }
@@ -114,7 +114,7 @@ pub struct PaidRun {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Saving {
     pub checkpoints: Vec<Checkpoint>,
-    pub paid: Vec<PaidRun>,
+    pub paid: Vec<PaidAttempt>,
 }
 
 impl Saving {
@@ -168,7 +168,7 @@ impl JobSpec {
 }
 
 impl Job {
-    pub fn paid_runs(&self) -> &[PaidRun] {
+    pub fn paid_attempts(&self) -> &[PaidAttempt] {
         self.spec.saving().map_or(&[], |saving| &saving.paid)
     }
 
@@ -184,7 +184,7 @@ impl Job {
 
     /// Why the job can pay for no further attempt, if so.
     pub fn budget_obstacle(&self) -> Option<&'static str> {
-        let last = self.paid_runs().last()?;
+        let last = self.paid_attempts().last()?;
         let shares = by_worker(self.saved_lines());
         let spent: Price = shares.values().copied().sum();
         let second = charge(last.run.award.price, 1_000, self.spec.timeout_secs);
@@ -193,7 +193,7 @@ impl Job {
         } else if shares.values().filter(|amount| amount.0 > 0).count() >= PAYEES_MAX {
             Some("8 workers are owed, which is the limit for one job")
         } else {
-            (self.paid_runs().len() >= PAID_RUNS_MAX).then_some("the job has had 64 attempts")
+            (self.paid_attempts().len() >= PAID_ATTEMPTS_MAX).then_some("the job has had 64 attempts")
         }
     }
 
@@ -209,7 +209,7 @@ impl Job {
     /// Whether the last save of the run in force has failed.
     pub fn has_failed_to_save(&self) -> bool {
         let failure = self.spec.save_notes().and_then(|notes| notes.failure.as_ref());
-        failure.is_some_and(|failure| self.runs_in_force().any(|run| run.attempt == failure.of.0))
+        failure.is_some_and(|failure| self.attempts_in_force().any(|run| run.attempt == failure.of.0))
     }
 
     /// Whether the checkpoint is new.

@@ -5,7 +5,7 @@
 //! A run that no other worker could take over [waits longer](crate::jobs::outage_wait).
 
 use super::job::Job;
-use super::phase::RunPhase;
+use super::phase::AttemptPhase;
 use super::attempt::Run;
 use crate::basics::ids::WorkerId;
 use crate::basics::time::Timestamp;
@@ -26,7 +26,7 @@ fn default_ms(age_ms: u64) -> u64 {
 impl Job {
     /// When the grace of a run ends. `None` if the run is not disconnected.
     pub fn grace_until(&self, run: &Run) -> Option<Timestamp> {
-        let RunPhase::Disconnected(since) = run.phase() else { return None };
+        let AttemptPhase::Disconnected(since) = run.phase() else { return None };
         let age_ms = since.since(run.award.started_at?);
         Some(
             since
@@ -44,7 +44,7 @@ impl Job {
     /// only the default grace, never one that the client has set.
     pub fn waits_for_worker(&self, now: Timestamp, has_ended: &dyn Fn(WorkerId) -> bool) -> bool {
         let is_given_up = |run: &Run| self.spec.disconnect_grace_secs().is_none() && has_ended(run.award.worker);
-        self.runs.len() >= self.runs_max()
+        self.runs.len() >= self.attempts_max()
             && self.runs.iter().any(|run| self.is_in_grace(run, now) && !is_given_up(run))
     }
 }

@@ -126,9 +126,9 @@ table::extensions! {
     Checking(Box<Checking>): ("check", MARKET, Apply), fn checking() -> Option<&Checking>;
     CheckOf(Box<CheckOf>): ("check", MARKET, Apply), fn check_of() -> Option<&CheckOf>;
     /// The attempts that were awarded to trusted workers.
-    TrustedRuns(Box<[u32]>): ("requirements.workers", MARKET, Apply), fn trusted_runs() -> &[u32];
+    TrustedAttempts(Box<[u32]>): ("requirements.workers", MARKET, Apply), fn trusted_attempts() -> &[u32];
     /// The attempts that split votes have added to the current round.
-    ExtraRuns(u8): ("redundancy", MARKET, Apply), fn extra_runs() -> Option<u8>;
+    ExtraAttempts(u8): ("redundancy", MARKET, Apply), fn extra_attempts() -> Option<u8>;
     /// The job has completed, and its inline input stays so that it can run again.
     InputKept: ("payload", MARKET, Apply), fn is_input_kept() -> bool;
     /// The time that a metered job pays for. It is added when the job ends.

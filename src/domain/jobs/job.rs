@@ -322,7 +322,7 @@ pub struct Job {
     /// Failed runs; see [`Self::failures_max`].
     pub failures: u32,
     /// Runs in force, disconnected runs and runs that have voted; after the job's end, its last runs. In the order of
-    /// their awards; at most [`Self::runs_max`].
+    /// their awards; at most [`Self::attempts_max`].
     pub runs: Vec<Run>,
     pub outcome: Option<Outcome>,
     pub error: Option<Box<JobError>>,

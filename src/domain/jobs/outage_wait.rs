@@ -14,7 +14,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use crate::jobs::job::Cause;
-use crate::jobs::phase::RunPhase;
+use crate::jobs::phase::AttemptPhase;
 use crate::jobs::attempt::Run;
 use crate::workers::matching::{Class, class, may_win};
 use crate::workers::reputation::is_banned;
@@ -42,7 +42,7 @@ pub struct OutageWaits(RefCell<BTreeMap<Class, Option<Timestamp>>>);
 impl OutageWaits {
     /// `None` if the run is not disconnected, has only its grace, or has waited long enough.
     pub fn of(&self, state: &State, job: &Job, run: &Run, now: Timestamp) -> Option<OutageWait> {
-        let RunPhase::Disconnected(since) = run.phase() else { return None };
+        let AttemptPhase::Disconnected(since) = run.phase() else { return None };
         let limit = job.outage_limit(run)?;
         let other_since = job.may_start_again().then(|| self.other_worker_since(state, job, since, now));
         let wait = match other_since.flatten() {
@@ -58,7 +58,7 @@ impl OutageWaits {
 
     /// Whether any run of the job has a wait.
     pub fn any(&self, state: &State, job: &Job, now: Timestamp) -> bool {
-        job.runs_held().any(|run| self.of(state, job, run, now).is_some())
+        job.held_attempts().any(|run| self.of(state, job, run, now).is_some())
     }
 
     /// Since when a worker that could take the job over has been online. The search ends at one that was online at `enough`.
@@ -92,7 +92,7 @@ impl Job {
     /// Whether a disconnected run stays until another worker has won the job, which may be much later if all are busy.
     /// Ending it sooner would not help, and its worker may still return with the result.
     pub fn awaits_takeover(&self, run: &Run, now: Timestamp) -> bool {
-        let is_offered = run.is_disconnected() && self.redundancy() == 1 && self.needs_run();
+        let is_offered = run.is_disconnected() && self.redundancy() == 1 && self.needs_attempt();
         is_offered && self.outage_limit(run).is_some_and(|limit| now < limit)
     }
 

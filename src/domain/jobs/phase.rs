@@ -25,7 +25,7 @@ pub enum Phase {
     /// The pause before the next attempt, until `next_attempt_at`.
     Delayed,
     Open,
-    /// A run is assigned or running. With redundancy the job may [need](Job::needs_run) more.
+    /// A run is assigned or running. With redundancy the job may [need](Job::needs_attempt) more.
     Active,
     /// All runs without a vote are on offline workers.
     Disconnected,
@@ -37,7 +37,7 @@ pub enum Phase {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RunPhase<'a> {
+pub enum AttemptPhase<'a> {
     Assigned,
     Running,
     /// Its worker is offline, and its place is open to others, since this time.
@@ -74,16 +74,16 @@ impl Phase {
 
 impl Run {
     /// After its job has ended, this is the run's last phase.
-    pub fn phase(&self) -> RunPhase<'_> {
+    pub fn phase(&self) -> AttemptPhase<'_> {
         match (self.vote(), self.voting.as_ref().and_then(|voting| voting.waits_since)) {
-            (Some(vote), _) => RunPhase::Voted(vote),
-            (None, Some(since)) => RunPhase::Disconnected(since),
-            (None, None) if self.award.started_at.is_some() => RunPhase::Running,
-            (None, None) => RunPhase::Assigned,
+            (Some(vote), _) => AttemptPhase::Voted(vote),
+            (None, Some(since)) => AttemptPhase::Disconnected(since),
+            (None, None) if self.award.started_at.is_some() => AttemptPhase::Running,
+            (None, None) => AttemptPhase::Assigned,
         }
     }
 
     pub fn is_disconnected(&self) -> bool {
-        matches!(self.phase(), RunPhase::Disconnected(_))
+        matches!(self.phase(), AttemptPhase::Disconnected(_))
     }
 }

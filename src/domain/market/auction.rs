@@ -359,7 +359,7 @@ impl<'a> Market<'a> {
 /// Whether the bid could win if there were no others.
 pub fn is_valid(job: &Job, bid: &Bid, bidder: &Bidder<'_>) -> bool {
     let live = CurrentLoad { load_permille: bid.load_permille, rtt_us: bid.rtt_us };
-    job.needs_run()
+    job.needs_attempt()
         && !job.has_worker(bid.worker)
         && job.attempt.checked_add(1) == Some(bid.attempt)
         && job.spec.max_price.is_none_or(|most| bid.price <= most)

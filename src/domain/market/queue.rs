@@ -202,7 +202,7 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         let job = self.state.jobs.get(&id)?;
         let late = job.spec.deadline.is_some_and(|deadline| deadline <= self.now);
         // A job from an earlier scan's cursor may have been awarded since.
-        let is_open = job.needs_run() && job.next_attempt_at <= self.now.max(self.state.now);
+        let is_open = job.needs_attempt() && job.next_attempt_at <= self.now.max(self.state.now);
         if late || !is_open || !self.served.insert(id) {
             return None;
         }

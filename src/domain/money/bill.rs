@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::jobs::checkpoints::PaidRun;
+use crate::jobs::checkpoints::PaidAttempt;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::attempt::Run;
 use crate::money::metering::charge;
@@ -52,7 +52,7 @@ pub struct Bill<'a> {
     /// In the order of the attempts.
     pub lines: Vec<Line<'a>>,
     /// The run with the job's result, else the last one that is paid.
-    pub main_run: Option<&'a Run>,
+    pub main_attempt: Option<&'a Run>,
 }
 
 impl Job {
@@ -71,7 +71,7 @@ impl Job {
         };
         let accepted = self.outcome.as_ref().map(|outcome| outcome.attempt);
         let main = lines.iter().find(|line| Some(line.run.attempt) == accepted).or(lines.last());
-        Some(Bill { basis, main_run: main.map(|line| line.run), lines })
+        Some(Bill { basis, main_attempt: main.map(|line| line.run), lines })
     }
 
     /// A job with checkpoints that has failed and owes nothing has none, so that it can be retried.
@@ -79,7 +79,7 @@ impl Job {
         let is_completed = self.state == JobState::Completed;
         match self.spec.used_ms() {
             _ if !self.state.is_final() => None,
-            _ if !self.paid_runs().is_empty() => {
+            _ if !self.paid_attempts().is_empty() => {
                 (is_completed || self.saved_lines().any(|line| line.amount.0 > 0)).then_some(Basis::SavedTime)
             }
             _ if self.runs.iter().any(|run| self.counts(run) && self.hourly_part(run).is_some()) => {
@@ -125,7 +125,7 @@ impl Job {
     /// The lines of a job with checkpoints so far. Only the job's own copy of a run has the evidence of its award.
     pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
         let mut left = self.spec.max_price.unwrap_or(Price(u128::MAX));
-        self.paid_runs().iter().map(move |PaidRun { run, used_ms }| {
+        self.paid_attempts().iter().map(move |PaidAttempt { run, used_ms }| {
             let run = self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run);
             let has_result = self.outcome.as_ref().is_some_and(|outcome| outcome.attempt == run.attempt);
             let mut line = self.line(run, self.hourly_part(run).filter(|_| has_result).map(|it| it.amount), *used_ms);
@@ -145,7 +145,7 @@ impl Job {
         (run.award.evidence, run.voting) = (None, None);
         self.spec.change_saving(|saving| {
             let before = saving.paid.pop_if(|paid| paid.run.attempt == run.attempt).map_or(0, |paid| paid.used_ms);
-            saving.paid.push(PaidRun { run, used_ms: used_ms.max(before) });
+            saving.paid.push(PaidAttempt { run, used_ms: used_ms.max(before) });
         });
     }
 

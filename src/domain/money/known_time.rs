@@ -49,8 +49,8 @@ impl Job {
     }
 
     /// Records a confirmation of the job's run, with the time that `known_ms` gives for it.
-    pub(crate) fn confirm_run(&mut self, at: Timestamp, term: u64, known_ms: impl FnOnce(&Self, &Run) -> u64) {
-        let Some(run) = self.runs_held().find(|run| self.needs_known_time(run)) else { return };
+    pub(crate) fn confirm_attempt(&mut self, at: Timestamp, term: u64, known_ms: impl FnOnce(&Self, &Run) -> u64) {
+        let Some(run) = self.held_attempts().find(|run| self.needs_known_time(run)) else { return };
         let confirmation = Confirmation { attempt: run.attempt, at, term, known_ms: known_ms(self, run) };
         self.spec.set_extension(JobExtension::Confirmed(confirmation.into()));
     }

@@ -105,17 +105,17 @@ impl JobSpec {
 }
 
 impl Job {
-    pub fn run_tokens(&self, attempt: u32) -> Option<RunTokens> {
+    pub fn tokens_of_attempt(&self, attempt: u32) -> Option<RunTokens> {
         self.spec.tokens().iter().find(|it| it.attempt == attempt).copied()
     }
 
     pub fn token_prices(&self, attempt: u32) -> Option<TokenPrices> {
-        self.run_tokens(attempt)?.prices
+        self.tokens_of_attempt(attempt)?.prices
     }
 
     /// The usage of a run's result, or else the part that was delivered. `None` if nothing is known.
     pub fn tokens_used(&self, run: &Run) -> Option<Tokens> {
-        let (known, limits) = (self.run_tokens(run.attempt)?, self.spec.token_limits());
+        let (known, limits) = (self.tokens_of_attempt(run.attempt)?, self.spec.token_limits());
         let has_result = run.output().is_some() || self.outcome.as_ref().is_some_and(|it| it.attempt == run.attempt);
         let delivered = Usage { input: None, output: known.delivered.tokens };
         let usage = known.answered.filter(|_| has_result).unwrap_or(delivered);
@@ -130,10 +130,10 @@ impl Job {
 
     /// Changes the record of one run, and forgets those of runs that have ended.
     pub(crate) fn change_tokens(&mut self, attempt: u32, change: impl FnOnce(&mut RunTokens)) {
-        let mut own = self.run_tokens(attempt).unwrap_or(RunTokens { attempt, ..RunTokens::default() });
+        let mut own = self.tokens_of_attempt(attempt).unwrap_or(RunTokens { attempt, ..RunTokens::default() });
         change(&mut own);
         let others = self.runs.iter().filter(|run| run.attempt != attempt);
-        let all = others.filter_map(|run| self.run_tokens(run.attempt)).chain([own]).collect();
+        let all = others.filter_map(|run| self.tokens_of_attempt(run.attempt)).chain([own]).collect();
         self.spec.set_extension(JobExtension::Tokens(all));
     }
 }

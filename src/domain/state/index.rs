@@ -128,10 +128,10 @@ pub(crate) struct IndexEntries {
 
 impl IndexEntries {
     pub(crate) fn of(job: &Job, now: Timestamp, level: u32) -> Self {
-        let wanting = job.needs_run();
+        let wanting = job.needs_attempt();
         let due = job.next_attempt_at <= now;
-        let mut holders = job.runs_held().map(|run| run.award.worker);
-        let undelivered = job.runs_in_force().filter(|run| run.award.started_at.is_none());
+        let mut holders = job.held_attempts().map(|run| run.award.worker);
+        let undelivered = job.attempts_in_force().filter(|run| run.award.started_at.is_none());
         let is_final = job.state.is_final();
         let awaits_result = job.phase(now).awaits_result();
         let finished = is_final.then(|| (job.finished_at.unwrap_or_default(), job.id));

@@ -110,8 +110,8 @@ fn check_saved(state: &State, job: &Job) {
 
 fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert_eq!(job.id, id);
-    let holders: BTreeSet<WorkerId> = job.runs_held().map(|run| run.award.worker).collect();
-    for run in job.runs_held() {
+    let holders: BTreeSet<WorkerId> = job.held_attempts().map(|run| run.award.worker).collect();
+    for run in job.held_attempts() {
         let holder = state.worker(run.award.worker).unwrap_or_else(|| panic!("{id} is held by a stranger"));
         // A result shows that its run is connected, even before its worker counts as online again.
         let has_result = state.files().produced_by(id, run.attempt).is_some();
@@ -119,16 +119,16 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     }
     let named = state.index.held.iter().filter(|(_, held)| held.contains(&id)).map(|(worker, _)| *worker);
     assert_eq!(named.collect::<BTreeSet<_>>(), holders, "{id} is {:?}", job.state);
-    check_runs(state, job);
+    check_attempts(state, job);
     check_checked(state, job);
     check_saved(state, job);
     assert!(job.runs.iter().all(|run| job.owed(run) <= Some(run.award.price)), "{id} owes more than a bid");
     let has_hourly_part = job.runs.iter().any(|run| job.counts(run) && job.hourly_part(run).is_some());
     let pays_for_time = job.spec.is_metered() || has_hourly_part || (job.spec.is_streamed() && job.outcome.is_none());
     assert!(!job.spec.is_streamed() || job.runs.len() == 1, "{id} was streamed, and has left its attempt");
-    assert!(job.bill().is_none_or(|bill| bill.used_ms().is_some() == pays_for_time && bill.main_run.is_some()));
+    assert!(job.bill().is_none_or(|bill| bill.used_ms().is_some() == pays_for_time && bill.main_attempt.is_some()));
     assert!(job.state.is_final() || !job.spec.extensions.iter().any(|it| matches!(it, JobExtension::UsedMs(_))));
-    assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_run()), "{id} runs before its parents");
+    assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_attempt()), "{id} runs before its parents");
     assert!(job.failures <= job.failures_max() && job.failures <= job.attempt * job.redundancy() as u32);
     assert_eq!(job.finished_at.is_some(), job.state.is_final());
     assert_eq!(job.outcome.is_some(), job.state == JobState::Completed);
@@ -146,12 +146,12 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
 
 /// A worker has at most one run of a job, runs are not more than asked for, and outputs are kept until the
 /// decision.
-fn check_runs(state: &State, job: &Job) {
+fn check_attempts(state: &State, job: &Job) {
     let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
     assert_eq!(workers.len(), job.runs.len(), "{} runs twice on one worker", job.id);
-    assert!(job.runs.len() <= job.runs_max());
+    assert!(job.runs.len() <= job.attempts_max());
     let has_votes = job.spec.redundancy > 1 || job.held_result().is_some();
-    let has_trusted_runs = job.spec.extensions.iter().any(|it| matches!(it, JobExtension::TrustedRuns(_)));
+    let has_trusted_attempts = job.spec.extensions.iter().any(|it| matches!(it, JobExtension::TrustedAttempts(_)));
     assert!(job.runs.iter().all(|run| run.voting.is_some() == (has_votes || run.is_disconnected())));
     assert!(job.runs.is_sorted_by(|a, b| a.attempt < b.attempt));
     assert!(job.runs.iter().all(|run| run.attempt <= job.attempt));
@@ -159,9 +159,9 @@ fn check_runs(state: &State, job: &Job) {
     if job.state.is_final() {
         assert_eq!(kept, 0, "{} is decided and its votes are kept", job.id);
     } else {
-        assert_eq!(job.state, job.state_of_runs());
+        assert_eq!(job.state, job.state_of_attempts());
         // Votes that waited for a trusted run are counted again with the next vote.
-        let waits = has_trusted_runs || job.held_result().is_some();
+        let waits = has_trusted_attempts || job.held_result().is_some();
         assert!(waits || job.tally() == Tally::Open, "{} could be decided", job.id);
         assert_eq!(kept, job.undecided().count());
     }
@@ -190,7 +190,7 @@ fn check_worker(state: &State, worker: &Worker) {
 }
 
 fn check_queues(state: &State) {
-    let wanting = |job: &&Arc<Job>| job.needs_run() && state.has_vote_capacity(job);
+    let wanting = |job: &&Arc<Job>| job.needs_attempt() && state.has_vote_capacity(job);
     let pending: Vec<_> = state.jobs.iter().map(|(_, job)| job).filter(wanting).collect();
     if pending.iter().any(|job| !state.limit_for(job.source).is_none()) {
         return check_limited_queue(state);
@@ -205,8 +205,8 @@ fn check_queues(state: &State) {
     let open: Vec<_> = state.open_jobs(state.now).collect();
     assert!(open.iter().all(|job| job.next_attempt_at <= state.now));
     assert_eq!(open.len(), state.open_count() - held_back(state), "every open job is served once");
-    let undelivered = state.held_runs().filter(|(_, run)| run.award.started_at.is_none()).count();
-    assert_eq!(state.undelivered_runs().count(), undelivered, "what was not taken yet is to be sent");
+    let undelivered = state.held_attempts().filter(|(_, run)| run.award.started_at.is_none()).count();
+    assert_eq!(state.undelivered_attempts().count(), undelivered, "what was not taken yet is to be sent");
     let mut classes: BTreeMap<u64, BTreeSet<JobId>> = BTreeMap::new();
     for job in state.open_jobs(far) {
         classes.entry(class(&job.spec)).or_default().insert(job.id);
@@ -221,7 +221,7 @@ fn check_queues(state: &State) {
 /// The queue has exactly the open jobs that the explanations do not find waiting for their limits.
 fn check_limited_queue(state: &State) {
     let open: BTreeSet<JobId> = state.open_jobs(state.now).map(|job| job.id).collect();
-    let is_due = |job: &&Arc<Job>| job.needs_run() && job.next_attempt_at <= state.now && state.has_vote_capacity(job);
+    let is_due = |job: &&Arc<Job>| job.needs_attempt() && job.next_attempt_at <= state.now && state.has_vote_capacity(job);
     for job in state.active_jobs_after(None).filter(is_due) {
         let is_late = job.spec.deadline.is_some_and(|deadline| deadline <= state.now);
         let may_not_pass = job.spec.is_preemptible() && state.holding(state.claimant(job)).unsaved > 0;
@@ -233,7 +233,7 @@ fn check_limited_queue(state: &State) {
 
 /// Number of open jobs that are past their deadline, or wait because of the limit on undecided votes.
 fn held_back(state: &State) -> usize {
-    let wanting = state.jobs.iter().map(|(_, job)| job).filter(|job| job.needs_run());
+    let wanting = state.jobs.iter().map(|(_, job)| job).filter(|job| job.needs_attempt());
     let open = wanting.filter(|job| job.next_attempt_at <= state.now);
     let late = |job: &Job| job.spec.deadline.is_some_and(|deadline| deadline <= state.now);
     open.filter(|job| late(job) || !state.has_vote_capacity(job)).count()

@@ -105,7 +105,7 @@ impl Story {
         let known = self.state.job(id);
         let current = known.map_or(0, |job| job.attempt);
         let named = args.take_key("worker").map(|arg| number(arg, 'w')).transpose()?.map(worker);
-        let mine = known.and_then(|job| job.run_of(named?)).map(|run| run.attempt);
+        let mine = known.and_then(|job| job.attempt_of(named?)).map(|run| run.attempt);
         let attempt = mine.filter(|_| name != "assign").unwrap_or(current + u32::from(name == "assign"));
         let attempt = args.parsed("attempt")?.unwrap_or(attempt);
         let holder = known.and_then(|job| job.runs.last()).map(|run| run.award.worker);

@@ -33,12 +33,12 @@ pub(super) fn record(state: &State, (step, drafts): &Draft) -> LogEntry {
 }
 
 fn command(state: &State, &[kind, which, who, nudge, a, b]: &[u8; 6]) -> Command {
-    let held: Vec<JobId> = state.held_runs().map(|(job, _)| job.id).collect();
+    let held: Vec<JobId> = state.held_attempts().map(|(job, _)| job.id).collect();
     let about_an_attempt = kind % 31 >= 15 && which % 4 != 0 && !held.is_empty();
     let job = if about_an_attempt { held[usize::from(which) % held.len()] } else { job(which % 12) };
     let known = state.job(job);
     let run = known.and_then(|job| {
-        let going: Vec<_> = job.runs_held().collect();
+        let going: Vec<_> = job.held_attempts().collect();
         going.get(usize::from(nudge / 8) % going.len().max(1)).copied().or(job.runs.first())
     });
     let holder = run.map(|run| run.award.worker);
@@ -323,7 +323,7 @@ fn random_commands_reach_every_state_and_most_rejections() {
         for (index, draft) in (1..).zip(&drafts) {
             let record = record(&state, draft);
             let disconnected: Vec<(JobId, u32)> = state
-                .held_runs()
+                .held_attempts()
                 .filter(|(_, run)| run.is_disconnected())
                 .map(|(job, run)| (job.id, run.attempt))
                 .collect();

@@ -346,7 +346,7 @@ proptest! {
         let mut lab = Lab::with_limit(4);
         for (client, count, is_preemptible, action) in steps {
             let _ = lab.offer(["a", "b", "c"][client], &if is_preemptible { preemptible() } else { gpus(count) });
-            let running = lab.state.held_runs().next().map(|(job, _)| job.id);
+            let running = lab.state.held_attempts().next().map(|(job, _)| job.id);
             match action {
                 0 => lab.must(limit(None, Some(count), Some(count + 1))),
                 1 => running.into_iter().for_each(|job| lab.must(complete(job, 1, worker(1), b""))),

@@ -73,7 +73,7 @@ impl Check {
 
     /// Whether trusted workers must be able to run the jobs themselves. If a judge sees every result, they need only
     /// the judge: a CPU can verify a proof that took a GPU to make.
-    pub fn needs_trusted_runs(&self) -> bool {
+    pub fn needs_trusted_attempts(&self) -> bool {
         self.judge.is_none() || !self.covers_every_result()
     }
 
@@ -156,13 +156,13 @@ impl JobSpec {
 
     /// The job that checks a result of this one. `of.claimed` is dropped unless it is a judge.
     pub(crate) fn for_check(&self, of: CheckOf) -> Self {
-        use JobExtension::{Check, Checking, DeliversUnchecked, ExitIsFinal, Stages, TrustedRuns};
+        use JobExtension::{Check, Checking, DeliversUnchecked, ExitIsFinal, Stages, TrustedAttempts};
         let judge = self.check().and_then(|check| check.judge.as_ref());
         let mut spec =
             Self { tags: vec![], callback_url: None, deadline: None, price_escalation: None, ..self.clone() };
         spec.retry.max_attempts = spec.retry.max_attempts.max(Retry::default().max_attempts);
         // The name stays, because the program can read it.
-        spec.remove_extensions(|extension| matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedRuns(_)));
+        spec.remove_extensions(|extension| matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedAttempts(_)));
         spec.remove_extensions(|extension| matches!(extension, DeliversUnchecked | Stages(_)) || extension.is_of_map());
         // What `apply` has noted of the job's runs is not about those of the check. The rules of released levels stay.
         spec.remove_extensions(|extension| extension.origin() == Origin::Apply && extension.level() > MARKET);

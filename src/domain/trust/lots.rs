@@ -248,7 +248,7 @@ impl Lots {
         if batch.excluded.contains(&worker) {
             return Err(NoPlace::Excluded);
         }
-        if !batch.has_trusted_award && batch.check.needs_trusted_runs() {
+        if !batch.has_trusted_award && batch.check.needs_trusted_attempts() {
             return Err(NoPlace::NoTrustedAward);
         }
         let lot = batch.filling.get(&worker).and_then(|id| self.lot(*id));

@@ -70,10 +70,10 @@ impl Backfill {
         backoffs: &Backoffs,
         (now, at): (Instant, Timestamp),
     ) {
-        self.released.retain(|(job, _)| state.job(*job).is_some_and(|job| job.needs_run()));
+        self.released.retain(|(job, _)| state.job(*job).is_some_and(|job| job.needs_attempt()));
         self.rests_until.retain(|_, until| *until > now);
         self.waiting.retain(|id, Waiting { job, since, first_fitted }| {
-            let waits = state.job(job.id).is_some_and(|now| now.needs_run() && now.attempt == job.attempt);
+            let waits = state.job(job.id).is_some_and(|now| now.needs_attempt() && now.attempt == job.attempt);
             let is_limited = || state.limit_wait(job).is_some() || state.would_pass_limit(job);
             let fits = fleet.free.get(id).is_some_and(|free| free.fits_now(job));
             // The worker was not unwilling: a job that was ahead has won the room.

@@ -72,7 +72,7 @@ impl Backoffs {
     /// unwanted jobs the first would otherwise count as new before the last had its turn.
     pub(super) fn forget(&mut self, state: &State, now: Instant) {
         let few = self.by_job.len() <= 2 * MANY;
-        let waits = |id| state.job(id).is_some_and(|job| job.needs_run());
+        let waits = |id| state.job(id).is_some_and(|job| job.needs_attempt());
         self.by_job.retain(|id, backoff| backoff.until + backoff.length > now || (few && waits(*id)));
     }
 

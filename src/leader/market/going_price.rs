@@ -34,10 +34,10 @@ use super::vetting::{Vetting, is_last_attempt, is_passed_around};
 const WORKERS_MAX: usize = 48;
 
 /// The runs of a worker that are examined to see whether it is working.
-const RUNS_MAX: usize = 16;
+const ATTEMPTS_MAX: usize = 16;
 
 /// A busy stranger is working if it has won a job within this many usual runs, or within the minimum.
-const STRANGER_RUNS: u64 = 4;
+const STRANGER_ATTEMPTS: u64 = 4;
 const STRANGER_MIN_MS: u64 = 30_000;
 
 /// How long a job waits for a trusted worker's run of another client.
@@ -130,7 +130,7 @@ impl Survey<'_> {
 
     fn holds_last_job(&self, family: Key, worker: WorkerId) -> bool {
         let job = self.record.usages.family(family).and_then(|it| self.state.job(it.last_job(worker)?));
-        job.is_some_and(|job| job.run_of(worker).is_some() || (job.needs_run() && self.fleet.has_new_award(worker)))
+        job.is_some_and(|job| job.attempt_of(worker).is_some() || (job.needs_attempt() && self.fleet.has_new_award(worker)))
     }
 
     fn group(&self, key: Key, class: Class, like: Likeness, job: &Arc<Job>) -> Group {
@@ -167,7 +167,7 @@ impl Survey<'_> {
         let (job, state) = (&group.example, self.state);
         let Some(held) = state.jobs_of(worker.id) else { return true };
         let is_worth_waiting = |held: &Arc<Job>| {
-            let won_at = held.run_of(worker.id).map(|run| run.award.assigned_at).unwrap_or_default();
+            let won_at = held.attempt_of(worker.id).map(|run| run.award.assigned_at).unwrap_or_default();
             match worker.standing.is_trusted {
                 true => {
                     self.at.since(won_at.max(job.queued_at)) <= TRUSTED_MS || Likeness::of(held).work == group.like.work
@@ -177,7 +177,7 @@ impl Survey<'_> {
         };
         self.fleet.free.get(&worker.id).is_some_and(|free| free.fits_now(job))
             || self.fleet.has_new_award(worker.id)
-            || held.iter().rev().take(RUNS_MAX).filter_map(|id| state.job(*id)).any(is_worth_waiting)
+            || held.iter().rev().take(ATTEMPTS_MAX).filter_map(|id| state.job(*id)).any(is_worth_waiting)
     }
 }
 
@@ -248,7 +248,7 @@ impl Group {
 
     /// How long jobs wait for a stranger that wins nothing.
     fn patience_ms(&self) -> u64 {
-        STRANGER_MIN_MS.max(STRANGER_RUNS * whole_ms(self.size))
+        STRANGER_MIN_MS.max(STRANGER_ATTEMPTS * whole_ms(self.size))
     }
 
     pub fn has_trusted(&self) -> bool {

@@ -78,7 +78,7 @@ impl PlannerInput<'_> {
     /// Whether a job waits for something that a round cannot give it: the commit of its award, a far worker's bid, the
     /// return of its offline worker, or money.
     fn waits_for_something_else(&self, state: &State, job: &Job) -> bool {
-        let has_all_attempts = job.runs.len() >= job.runs_max();
+        let has_all_attempts = job.runs.len() >= job.attempts_max();
         self.pending_awards.holds(state, job.id)
             || job.waits_for_worker(self.at, self.has_ended)
             || (has_all_attempts && self.outage_waits.any(state, job, self.at))

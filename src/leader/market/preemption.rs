@@ -236,7 +236,7 @@ impl Preemptions {
 impl Preemption {
     /// `None` if the job has started or ended, or waits for its limit.
     fn waiting_job<'a>(&self, state: &'a State) -> Option<&'a Arc<Job>> {
-        let job = state.job(self.job.id).filter(|job| job.needs_run() && job.attempt == self.job.attempt);
+        let job = state.job(self.job.id).filter(|job| job.needs_attempt() && job.attempt == self.job.attempt);
         job.filter(|job| state.limit_wait(job).is_none())
     }
 

@@ -204,7 +204,7 @@ impl LastBid {
 
     fn held(state: &State, kind: &str, worker: &Worker) -> Option<Self> {
         let job = state.jobs_of(worker.id)?.iter().filter_map(|id| state.job(*id)).find(|job| job.spec.kind == kind)?;
-        let run = job.run_of(worker.id)?;
+        let run = job.attempt_of(worker.id)?;
         let hourly_part = job.hourly_part(run).map(|part| part.amount).unwrap_or_default();
         Some(Self::of(&job.spec, worker, run.award.price, hourly_part, run.award.assigned_at))
     }

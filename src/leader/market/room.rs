@@ -115,7 +115,7 @@ impl FreeWorker {
     /// The terms if the worker were set aside for `waiting`.
     pub fn terms_for(&self, waiting: &Job, state: &State, at: Timestamp) -> SetAside {
         let held = state.jobs_of(self.worker.id).into_iter().flatten().filter_map(|id| state.job(*id));
-        let end = |job: &Job| Some(latest_end(job, job.run_of(self.worker.id)?.award.assigned_at));
+        let end = |job: &Job| Some(latest_end(job, job.attempt_of(self.worker.id)?.award.assigned_at));
         let mut ends: Vec<_> = held.filter_map(|job| Some((end(job)?, job.spec.room_taken()))).collect();
         ends.sort_by_key(|(end, _)| *end);
         let has = &self.worker.capabilities;

@@ -131,7 +131,7 @@ impl Round {
     /// Removes the jobs that have changed since the announcement, and the room that was taken since. `taken`: the room
     /// of uncommitted awards.
     pub(super) fn update(&mut self, state: &State, taken: &BTreeMap<WorkerId, Room>) {
-        self.jobs.retain(|job| state.job(job.id).is_some_and(|now| now.attempt == job.attempt && now.needs_run()));
+        self.jobs.retain(|job| state.job(job.id).is_some_and(|now| now.attempt == job.attempt && now.needs_attempt()));
         for (id, free) in &mut self.free_workers {
             let taken = taken.get(id).copied().unwrap_or_default();
             self.vetting.earned.catch_up(&free.worker, (state.held_count(&free.worker) + taken.slots).into());

@@ -26,7 +26,7 @@ const STREAK_MIN: f64 = 3.0;
 const BY_CHANCE: f64 = 0.001;
 
 /// A client's counts halve at this many runs.
-const RUNS_COUNTED: f64 = 256.0;
+const ATTEMPTS_COUNTED: f64 = 256.0;
 
 /// The first pause lasts as long as the failed run, within these bounds.
 const PAUSE_MIN_MS: u64 = 30_000;
@@ -77,7 +77,7 @@ impl Streaks {
         runs.failed += ended.map_or(0.0, |streak| f64::from(streak.failures).min(runs.streak_min()));
         runs.completed += 1.0;
         runs.completed_at = at;
-        if runs.completed + runs.failed >= RUNS_COUNTED {
+        if runs.completed + runs.failed >= ATTEMPTS_COUNTED {
             (runs.completed, runs.failed) = (runs.completed / 2.0, runs.failed / 2.0);
         }
         bound(&mut self.clients, |runs| runs.completed_at);

@@ -14,7 +14,7 @@ use super::likeness::Likeness;
 use super::parts::Usage;
 use super::price_memory::{Terms, sizes};
 use super::streaks::Streaks;
-use super::usage::{NOISE, PaidRun, Usages};
+use super::usage::{NOISE, PaidAttempt, Usages};
 
 /// Events that are read at once. Older ones are skipped.
 const EVENTS_MAX: usize = 8_192;
@@ -49,7 +49,7 @@ impl TrackRecord {
         let terms = run.zip(state.worker(worker)).map(|(run, worker)| Terms::of_run(job, run, worker));
         let prices = terms.map(|terms| terms.per_unit).unwrap_or_default();
         let (like, began) = (Likeness::of(job), award.map_or(entry.at, |line| line.at));
-        let end = RunEnd { job, like, attempt, worker, prices, began, at: entry.at };
+        let end = AttemptEnd { job, like, attempt, worker, prices, began, at: entry.at };
         match (cause, run.and_then(|run| run.vote())) {
             // The result was read when it was held, or when it voted.
             (Cause::Completed, _) if job.redundancy() > 1 || job.spec.checking().is_some_and(|it| it.lot.is_some()) => {
@@ -68,11 +68,11 @@ impl TrackRecord {
 
     /// A run that began at a checkpoint has done only a part of its job. The time that it has saved shows what the
     /// earlier runs were worth.
-    fn completed(&mut self, end: &RunEnd<'_>, reported_ms: u64) {
-        let RunEnd { job, like, worker, .. } = *end;
+    fn completed(&mut self, end: &AttemptEnd<'_>, reported_ms: u64) {
+        let AttemptEnd { job, like, worker, .. } = *end;
         self.streaks.completed(like.work, worker, end.at);
         let ms = reported_ms.min(end.at.since(end.began));
-        let earlier = job.paid_runs().iter().filter(|paid| paid.run.attempt != end.attempt);
+        let earlier = job.paid_attempts().iter().filter(|paid| paid.run.attempt != end.attempt);
         let earlier_ms: u64 = earlier.clone().map(|paid| paid.used_ms).sum();
         if earlier_ms == 0 && job.spec.resume_from().is_none() {
             return self.note(end, ms, true);
@@ -85,25 +85,25 @@ impl TrackRecord {
     }
 
     /// A run without a result counts if it is paid.
-    fn unfinished(&mut self, end: &RunEnd<'_>) {
+    fn unfinished(&mut self, end: &AttemptEnd<'_>) {
         if let Some(ms) = end.job.paid_line(end.attempt).and_then(|line| line.used_ms) {
             self.note(end, ms, false);
         }
     }
 
-    fn note(&mut self, end: &RunEnd<'_>, ms: u64, is_completed: bool) {
-        let RunEnd { job, like, attempt, worker, prices, began, at: ended } = *end;
+    fn note(&mut self, end: &AttemptEnd<'_>, ms: u64, is_completed: bool) {
+        let AttemptEnd { job, like, attempt, worker, prices, began, at: ended } = *end;
         let (is_trusted, estimate) = (job.was_trusted(attempt), job.spec.estimated_input_tokens().max(1));
-        let tokens = job.run_tokens(attempt).and_then(|tokens| tokens.answered).unwrap_or_default();
+        let tokens = job.tokens_of_attempt(attempt).and_then(|tokens| tokens.answered).unwrap_or_default();
         let input = f64::from(tokens.input.unwrap_or(estimate)) / f64::from(estimate);
         let (used, [_, guess, _]) =
             (Usage { runs: 1.0, ms: ms as f64, input, output: tokens.output.into() }, sizes(&job.spec));
         let bill = job.paid_line(attempt).map_or(0.0, |line| line.amount.0 as f64);
-        self.usages.note(&PaidRun { like, worker, is_trusted, prices, used, bill, guess, is_completed, began, ended });
+        self.usages.note(&PaidAttempt { like, worker, is_trusted, prices, used, bill, guess, is_completed, began, ended });
     }
 }
 
-struct RunEnd<'a> {
+struct AttemptEnd<'a> {
     job: &'a Job,
     like: Likeness,
     attempt: u32,

@@ -40,7 +40,7 @@ use super::parts::{Parts, Usage};
 pub(super) const NOISE: Usage = Usage { runs: 0.0, ms: 100.0, input: 0.1, output: 4.0 };
 
 /// A record fades with this many completed runs of its program.
-const MEMORY_RUNS: u32 = 500;
+const MEMORY_ATTEMPTS: u32 = 500;
 
 /// The lowest factor of a stranger, or junk that it returns at once would make any price look low.
 const STRANGER_MIN: f64 = 0.125;
@@ -67,7 +67,7 @@ pub(super) struct Usages {
     clients: BTreeMap<Key, (Timestamp, VecDeque<Key>)>,
 }
 
-pub(super) struct PaidRun {
+pub(super) struct PaidAttempt {
     pub like: Likeness,
     pub worker: WorkerId,
     pub is_trusted: bool,
@@ -115,10 +115,10 @@ impl Factors {
 }
 
 impl Usages {
-    pub fn note(&mut self, run: &PaidRun) {
-        let PaidRun { like, worker, is_completed, ended, .. } = *run;
+    pub fn note(&mut self, run: &PaidAttempt) {
+        let PaidAttempt { like, worker, is_completed, ended, .. } = *run;
         self.count(run);
-        self.family_mut(like, ended).note_run(run);
+        self.family_mut(like, ended).note_attempt(run);
         let size = self.size(like);
         let fresh = || Record::new(run, self.runs(like.program));
         let mut record = self.record(like.program, worker).unwrap_or_else(fresh);
@@ -139,7 +139,7 @@ impl Usages {
     }
 
     /// Counts the run for its program, and for its worker's model.
-    fn count(&mut self, &PaidRun { like, worker, is_trusted, is_completed, ended, .. }: &PaidRun) {
+    fn count(&mut self, &PaidAttempt { like, worker, is_trusted, is_completed, ended, .. }: &PaidAttempt) {
         let program = self.programs.entry(like.program).or_default();
         (program.runs, program.at) = (program.runs.saturating_add(is_completed.into()), ended);
         if !is_trusted && !self.records.contains_key(&(like.program, worker)) {

@@ -184,7 +184,7 @@ fn repeated_worker(job: &Job) -> Option<WorkerId> {
 
 /// Whether workers have returned the job so often that they may do so forever, since that uses no attempt.
 pub(super) fn is_passed_around(job: &Job) -> bool {
-    job.history.iter().filter(|line| line.cause == Cause::Declined).count() >= RETURNS_MAX + job.paid_runs().len()
+    job.history.iter().filter(|line| line.cause == Cause::Declined).count() >= RETURNS_MAX + job.paid_attempts().len()
 }
 
 /// Whether a stranger's failure would end the job.

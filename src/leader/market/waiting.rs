@@ -168,6 +168,6 @@ impl Passes {
 
     /// Forgets the jobs that wait no more.
     pub fn forget(&mut self, state: &State) {
-        self.0.retain(|(id, attempt), _| state.job(*id).is_some_and(|job| job.attempt == *attempt && job.needs_run()));
+        self.0.retain(|(id, attempt), _| state.job(*id).is_some_and(|job| job.attempt == *attempt && job.needs_attempt()));
     }
 }

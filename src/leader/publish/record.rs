@@ -128,7 +128,7 @@ fn missing() -> proto::JobResult {
 /// `inline`: the output, if the record is to contain it.
 fn of_job(job: &Job, inline: Option<&[u8]>) -> proto::JobResult {
     let accepted = job.outcome.as_ref().filter(|_| job.state == JobState::Completed);
-    let leading = job.leading_run();
+    let leading = job.leading_attempt();
     proto::JobResult {
         r#type: job.spec.kind.clone(),
         tags: job.spec.tags.clone(),

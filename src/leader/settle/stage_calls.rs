@@ -108,7 +108,7 @@ impl SettlementContext {
     fn settle(&self, state: &State, request: StageRequest) -> StageResult {
         let job = request.job;
         let Some(bill) = job.bill() else { return StageResult::Nothing };
-        let Some(worker) = bill.main_run.map(|run| run.award.worker) else { return StageResult::Nothing };
+        let Some(worker) = bill.main_attempt.map(|run| run.award.worker) else { return StageResult::Nothing };
         // A metered job may pay without a result. Its digest is then zero.
         let output = job.outcome.as_ref().map(|accepted| accepted.output_sha256).unwrap_or_default();
         let duration_ms = bill.used_ms().or(job.outcome.as_ref().map(|accepted| accepted.duration_ms));

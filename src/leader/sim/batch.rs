@@ -76,7 +76,7 @@ impl Batch {
         let due = self.rounds.state.due_lot_commands(self.rounds.at(), usize::MAX, || Digest(self.rng.random()));
         self.rounds.commit(due.into_iter().map(Command::Lot).collect());
         self.rounds.auction(&Vec::from_iter(self.hands.iter().map(Hand::bidder)));
-        self.start_runs();
+        self.start_attempts();
     }
 
     fn report(&mut self) {
@@ -102,8 +102,8 @@ impl Batch {
         self.rounds.commit(commands);
     }
 
-    fn start_runs(&mut self) {
-        for (job, run) in self.rounds.state.held_runs() {
+    fn start_attempts(&mut self) {
+        for (job, run) in self.rounds.state.held_attempts() {
             let worker = run.award.worker;
             if self.runs.contains_key(&(job.id, run.attempt)) {
                 continue;

@@ -97,7 +97,7 @@ impl World {
     /// Sends the commands that a node's view of the running jobs calls for. That view may be old.
     fn save_and_stream(&mut self) {
         let node = self.rng.random_range(0..NODES);
-        let running = self.nodes[node].state.held_runs().filter(|(job, run)| self.is_running(job.id, run));
+        let running = self.nodes[node].state.held_attempts().filter(|(job, run)| self.is_running(job.id, run));
         let commands: Vec<Command> = running.filter_map(|(job, run)| self.next_save_or_stream(job, run)).collect();
         if !commands.is_empty() {
             self.submit(node, None, commands, |_, _| {});

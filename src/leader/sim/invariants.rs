@@ -33,7 +33,7 @@ struct Life {
     completed: u32,
     settled: bool,
     /// Runs that split votes have added.
-    extra_runs: usize,
+    extra_attempts: usize,
     is_checked: bool,
     is_child: bool,
     /// The job whose result this one checks.
@@ -51,14 +51,14 @@ enum Stand {
 impl Life {
     /// Adds a run; false if it must not follow. If only a run of an offline worker is in the way, that run ends.
     fn award(&mut self, attempt: u32, worker: WorkerId) -> bool {
-        let full = self.runs.len() + self.votes.len() >= self.redundancy + self.extra_runs;
+        let full = self.runs.len() + self.votes.len() >= self.redundancy + self.extra_attempts;
         let disconnected = self.runs.iter().find(|(_, (_, stand))| full && *stand == Stand::Adrift);
         if let Some(replaced) = disconnected.map(|(replaced, _)| *replaced) {
             self.runs.remove(&replaced);
         }
         let anew = self.runs.values().all(|(by, _)| *by != worker) && self.votes.values().all(|by| *by != worker);
         let follows =
-            attempt == self.last + 1 && anew && self.runs.len() + self.votes.len() < self.redundancy + self.extra_runs;
+            attempt == self.last + 1 && anew && self.runs.len() + self.votes.len() < self.redundancy + self.extra_attempts;
         self.last = attempt;
         self.runs.insert(attempt, (worker, Stand::Assigned));
         follows
@@ -263,12 +263,12 @@ fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
         }
         _ => assert!(life.redundancy > 0 && life.ended.is_none(), "{}", what()),
     }
-    life.extra_runs = known.map_or(0, |job| job.extra_runs().into());
-    follow_run(life, state, entry, seen, what);
+    life.extra_attempts = known.map_or(0, |job| job.extra_attempts().into());
+    follow_attempt(life, state, entry, seen, what);
 }
 
 /// As [`follow`], for an entry of a job that has not ended. `what` describes a violation.
-fn follow_run(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen, what: impl Fn() -> String) {
+fn follow_attempt(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen, what: impl Fn() -> String) {
     let Event::Job { job, state: now, attempt, cause, worker } = entry.event else { return };
     match cause {
         Cause::Awarded => assert!(life.award(attempt, worker.unwrap()), "{}", what()),

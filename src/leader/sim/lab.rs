@@ -123,7 +123,7 @@ impl Lab {
             asked.map(|machine| (machine.id(), machine.answer(message))).collect()
         });
         for machine in &mut self.machines {
-            machine.start_runs(&mut self.rounds, &mut self.record);
+            machine.start_attempts(&mut self.rounds, &mut self.record);
         }
     }
 

@@ -54,7 +54,7 @@ impl Node {
     /// The time of the log's clock on this node.
     pub fn log_now(&mut self, now: u64, instant: Instant) -> Timestamp {
         let wall = Timestamp((START + now).saturating_add_signed(self.skew));
-        self.log_clock.advance(wall, self.state.now(), self.state.has_runs(), instant)
+        self.log_clock.advance(wall, self.state.now(), self.state.has_attempts(), instant)
     }
 }
 

@@ -23,11 +23,11 @@ const TIMEOUT_MS: u64 = 10 * MINUTE;
 const FOREVER: u64 = u64::MAX;
 
 impl World {
-    fn with_long_runs(seed: u64, workers: u8, run_ms: RangeInclusive<u64>) -> Self {
+    fn with_long_attempts(seed: u64, workers: u8, run_ms: RangeInclusive<u64>) -> Self {
         println!("seed {seed}");
         let mut world = Self::draw(seed, None, false);
         world.faults = Faults { loss: 10, twice: 50, ..Faults::quiet() };
-        world.crew = (1..=workers).map(|n| SimWorker::with_long_runs(n, run_ms.clone(), &mut world.rng)).collect();
+        world.crew = (1..=workers).map(|n| SimWorker::with_long_attempts(n, run_ms.clone(), &mut world.rng)).collect();
         world.watch();
         world.begin_nodes();
         world.begin_crew();
@@ -85,8 +85,8 @@ impl World {
     }
 
     /// The true time of each run of the job that any worker has begun.
-    fn runs_of(&self, id: JobId) -> Vec<u64> {
-        let started = self.crew.iter().flat_map(|worker| &worker.long_runs.as_ref().unwrap().started);
+    fn attempts_of(&self, id: JobId) -> Vec<u64> {
+        let started = self.crew.iter().flat_map(|worker| &worker.long_attempts.as_ref().unwrap().started);
         started.filter(|((job, _), _)| *job == id).map(|(_, ms)| *ms).collect()
     }
 
@@ -104,7 +104,7 @@ impl World {
 
 /// Each worker is back `gap_ms` after the one before it. Every run ends during the outage, and its timeout passes.
 fn cut_off_for_twenty_minutes(seed: u64, gap_ms: u64) {
-    let mut world = World::with_long_runs(seed, 3, 3 * MINUTE..=9 * MINUTE);
+    let mut world = World::with_long_attempts(seed, 3, 3 * MINUTE..=9 * MINUTE);
     let jobs: Vec<JobId> = (0..6).map(|n| world.start_job(n, if n % 2 == 0 { 3 } else { 1 })).collect();
     let age = world.between(0, MINUTE);
     world.run_for(age);
@@ -123,7 +123,7 @@ fn cut_off_for_twenty_minutes(seed: u64, gap_ms: u64) {
     }
     for id in jobs {
         world.run_until_ended(id);
-        let (job, runs) = (world.job(id), world.runs_of(id));
+        let (job, runs) = (world.job(id), world.attempts_of(id));
         assert_eq!((job.state, job.attempt, runs.len()), (JobState::Completed, 1, 1), "{job:?}");
         assert_eq!(world.bill(id), [(1, runs[0])]);
     }
@@ -146,7 +146,7 @@ fn the_first_worker_that_returns_takes_no_job_from_those_that_follow() {
 
 #[test]
 fn the_job_of_one_of_two_workers_moves_after_its_grace() {
-    let mut world = World::with_long_runs(1, 2, 3 * MINUTE..=3 * MINUTE);
+    let mut world = World::with_long_attempts(1, 2, 3 * MINUTE..=3 * MINUTE);
     let id = world.start_job(0, 3);
     world.run_for(2 * MINUTE);
     let holder = world.job(id).runs[0].award.worker;
@@ -159,8 +159,8 @@ fn the_job_of_one_of_two_workers_moves_after_its_grace() {
 
 /// A stranger has a job of one minute, and goes silent at once. The only other worker is offline.
 fn with_silent_stranger() -> (World, JobId) {
-    let mut world = World::with_long_runs(1, 2, MINUTE..=MINUTE);
-    world.crew[0].long_runs.as_mut().unwrap().overstates = true;
+    let mut world = World::with_long_attempts(1, 2, MINUTE..=MINUTE);
+    world.crew[0].long_attempts.as_mut().unwrap().overstates = true;
     world.crew[1].cut_until = FOREVER;
     world.run_for(10_000);
     let id = world.start_job(0, 3);

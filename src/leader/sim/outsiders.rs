@@ -219,12 +219,12 @@ impl Cluster {
         self.rounds.commit(reports);
         if self.rounds.state.open_count() > 0 {
             self.rounds.auction(&Vec::from_iter(self.hands.iter().map(|hand| hand.bidder(&self.spec))));
-            self.start_runs();
+            self.start_attempts();
         }
     }
 
-    fn start_runs(&mut self) {
-        let held = self.rounds.state.held_runs().filter(|(_, run)| run.award.started_at.is_none());
+    fn start_attempts(&mut self) {
+        let held = self.rounds.state.held_attempts().filter(|(_, run)| run.award.started_at.is_none());
         let new = held.map(|(job, run)| Reported { job: job.id, attempt: run.attempt, worker: run.award.worker });
         for run @ Reported { job, attempt, worker } in Vec::from_iter(new) {
             let hand = self.hands.iter_mut().find(|hand| hand.identity.id() == worker).unwrap();

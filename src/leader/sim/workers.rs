@@ -26,7 +26,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::sync::oneshot::Receiver;
 
-use self::long_attempts::LongRuns;
+use self::long_attempts::LongAttempts;
 use super::cards::{self, SimCards};
 use super::cheats::{Act, Cheat, JUNK};
 use super::faults::Defect;
@@ -61,7 +61,7 @@ pub(super) struct SimWorker {
     terms: BTreeMap<String, JobTypeTerms>,
     region: &'static str,
     cheat: Option<Cheat>,
-    pub long_runs: Option<LongRuns>,
+    pub long_attempts: Option<LongAttempts>,
 }
 
 impl SimWorker {
@@ -107,7 +107,7 @@ impl SimWorker {
             capabilities,
             terms: kinds.iter().map(|kind| ((*kind).to_owned(), terms.clone())).collect(),
             cheat: None,
-            long_runs: None,
+            long_attempts: None,
             region: ["north", "south"][usize::from(n % 2)],
         }
     }
@@ -360,7 +360,7 @@ impl World {
         let now = self.instant();
         let hand = &mut self.crew[worker];
         // Workers of older builds end an attempt with its lease.
-        if worker.is_multiple_of(2) && hand.long_runs.is_none() {
+        if worker.is_multiple_of(2) && hand.long_attempts.is_none() {
             hand.running_attempts.expire(now);
         }
         let told = |(key, stop): (&Key, &mut Receiver<_>)| stop.try_recv().is_ok().then_some(*key);
@@ -401,7 +401,7 @@ impl World {
     fn mistaken(&self, node: usize, report: Command) -> Command {
         let Command::Complete(complete) = &report else { return report };
         let Some(job) = self.nodes[node].state.job(complete.job) else { return report };
-        match job.runs_in_force().next() {
+        match job.attempts_in_force().next() {
             Some(run) if self.defect == Some(Defect::AttemptUnchecked) => {
                 let (attempt, worker) = (run.attempt, run.award.worker);
                 Command::Complete(Box::new(Complete { attempt, worker, ..(**complete).clone() }))
@@ -410,7 +410,7 @@ impl World {
         }
     }
 
-    fn run_ends(&mut self, worker: usize, life: u32, key: Key) {
+    fn attempt_ends(&mut self, worker: usize, life: u32, key: Key) {
         let (fails, retryable) = (self.chance(self.faults.failure), self.chance(800));
         let wrong = self.chance(self.faults.wrong);
         let act = self.act(worker, key.0);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The weight of a new run is one in this many.
-const MEAN_RUNS: u32 = 8;
-const DEVIATION_RUNS: u32 = 16;
+const MEAN_ATTEMPTS: u32 = 8;
+const DEVIATION_ATTEMPTS: u32 = 16;
 
 /// A type is short if it has run this often, and its mean and this many mean deviations are within the limit.
-const RUNS_MIN: u32 = 16;
+const ATTEMPTS_MIN: u32 = 16;
 const DEVIATIONS: u32 = 4;
 
 #[derive(Default)]
@@ -29,8 +29,8 @@ impl RunTimes {
         let time =
             self.by_type.entry(kind.clone()).or_insert(RunTime { runs: 0, mean: took, deviation: Duration::ZERO });
         time.runs = time.runs.saturating_add(1);
-        time.deviation = (time.deviation * (DEVIATION_RUNS - 1) + time.mean.abs_diff(took)) / DEVIATION_RUNS;
-        time.mean = (time.mean * (MEAN_RUNS - 1) + took) / MEAN_RUNS;
+        time.deviation = (time.deviation * (DEVIATION_ATTEMPTS - 1) + time.mean.abs_diff(took)) / DEVIATION_ATTEMPTS;
+        time.mean = (time.mean * (MEAN_ATTEMPTS - 1) + took) / MEAN_ATTEMPTS;
         self.expected_ms.insert(kind, u32::try_from(time.mean.as_millis()).unwrap_or(u32::MAX).max(1));
     }
 
@@ -41,7 +41,7 @@ impl RunTimes {
     pub fn is_short(&self, kind: &str, limit: Duration) -> bool {
         self.by_type
             .get(kind)
-            .is_some_and(|time| time.runs >= RUNS_MIN && time.mean + time.deviation * DEVIATIONS <= limit)
+            .is_some_and(|time| time.runs >= ATTEMPTS_MIN && time.mean + time.deviation * DEVIATIONS <= limit)
     }
 }
 

@@ -79,7 +79,7 @@ pub struct ContainerType {
 }
 
 /// How a started container ended.
-enum RunEnd {
+enum Ending {
     /// With the result, if that is standard output.
     Exited(ExitStatus, Option<Taken>),
     /// Over its limit, or it could not be stored.
@@ -164,7 +164,7 @@ pub(super) async fn run(
             Ok(writable) => run.create_and_run(&image, &writable, stopped).await,
             Err(end) => end,
         },
-        Err(failure) => RunEnd::Failed(failure),
+        Err(failure) => Ending::Failed(failure),
     };
     run.result_of(ended).await
 }
@@ -201,14 +201,14 @@ impl<'a> Run<'a> {
         job_type.pulled.get(&pull).await
     }
 
-    async fn result_of(&self, end: RunEnd) -> AttemptResult {
+    async fn result_of(&self, end: Ending) -> AttemptResult {
         let Self { work, sink, place, .. } = *self;
         match end {
-            RunEnd::Exited(_, Some(taken)) | RunEnd::OutputRefused(taken) => sink.end(taken).await,
-            RunEnd::Exited(_, None) => process::output_directory(work, sink, place, outputs(place)).await,
-            RunEnd::Failed(failure) => AttemptResult::Failed(self.unless_engine_is_down(failure).await),
-            RunEnd::TimedOut => AttemptResult::Failed(process::timed_out(work)),
-            RunEnd::Stopped(cause) => AttemptResult::stopped(cause),
+            Ending::Exited(_, Some(taken)) | Ending::OutputRefused(taken) => sink.end(taken).await,
+            Ending::Exited(_, None) => process::output_directory(work, sink, place, outputs(place)).await,
+            Ending::Failed(failure) => AttemptResult::Failed(self.unless_engine_is_down(failure).await),
+            Ending::TimedOut => AttemptResult::Failed(process::timed_out(work)),
+            Ending::Stopped(cause) => AttemptResult::stopped(cause),
         }
     }
 
@@ -231,7 +231,7 @@ impl<'a> Run<'a> {
         &self,
         image: &images::Image,
         stopped: Pin<&mut impl Future<Output = Cause>>,
-    ) -> Result<Writable, RunEnd> {
+    ) -> Result<Writable, Ending> {
         let (engine, [mounted, copies]) = (&self.job_type.engine, written(self.place));
         let has_image_defaults = self.work.extras.image_options.image_defaults;
         let copier =
@@ -240,10 +240,10 @@ impl<'a> Run<'a> {
         if copier.is_needed() {
             let copied = match copier.create_source(self.ready.info.is_podman).await {
                 Ok(()) => tokio::select! {
-                    copied = copier.copy() => copied.map_err(RunEnd::Failed),
-                    cause = stopped => Err(RunEnd::Stopped(cause)),
+                    copied = copier.copy() => copied.map_err(Ending::Failed),
+                    cause = stopped => Err(Ending::Stopped(cause)),
                 },
-                Err(failure) => Err(RunEnd::Failed(failure)),
+                Err(failure) => Err(Ending::Failed(failure)),
             };
             engine.remove(&copier.source).await;
             writable = copied?;
@@ -251,22 +251,22 @@ impl<'a> Run<'a> {
         let directories = written(self.place);
         let given = self.place.write(move |_| directories.iter().try_for_each(|it| options::give_away(it))).await;
         // An image's paths can be the cause, so this must not pause the worker.
-        given.flatten().map_err(|error| RunEnd::Failed(start_failure(format!("prepare its directories: {error}"))))?;
+        given.flatten().map_err(|error| Ending::Failed(start_failure(format!("prepare its directories: {error}"))))?;
         Ok(writable)
     }
 
-    /// Returns [`RunEnd::Exited`] only for a success.
+    /// Returns [`Ending::Exited`] only for a success.
     async fn create_and_run(
         &self,
         image: &images::Image,
         writable: &Writable,
         stopped: Pin<&mut impl Future<Output = Cause>>,
-    ) -> RunEnd {
+    ) -> Ending {
         let (engine, killed_before) = (&self.job_type.engine, cgroup::killed_on_machine());
         let (mut attached, mut exit_code) = (None, None);
         let mut saver = match Saver::begin(self.work, self.place, outputs(self.place)).await {
             Ok(saver) => saver,
-            Err(failure) => return RunEnd::Failed(failure),
+            Err(failure) => return Ending::Failed(failure),
         };
         let copy = &ssh::copy_for(self.work, engine).await;
         let door = ssh::Door { engine, info: &self.ready.info, name: &self.name, work: self.work, image, copy };
@@ -279,23 +279,23 @@ impl<'a> Run<'a> {
             let until_end = async {
                 tokio::select! {
                     end = attached.until_exit(self) => end,
-                    failure = usage.until_exceeded() => RunEnd::Failed(failure),
-                    () = self.work.until_timeout() => RunEnd::TimedOut,
-                    cause = stopped => RunEnd::Stopped(cause),
+                    failure = usage.until_exceeded() => Ending::Failed(failure),
+                    () = self.work.until_timeout() => Ending::TimedOut,
+                    cause = stopped => Ending::Stopped(cause),
                     never = door.open_on_demand() => never,
                 }
             };
             let end = saver.during(&mut freezer, until_end).await;
             match end {
-                RunEnd::Exited(status, _) if !status.success() => {
+                Ending::Exited(status, _) if !status.success() => {
                     let failure = self.why(status, usage, killed_before).await;
                     exit_code = status.code().filter(|code| failure.code == "exit_code" && is_own_exit(Some(*code)));
                     return Err(failure);
                 }
-                RunEnd::TimedOut | RunEnd::Stopped(_) => {
+                Ending::TimedOut | Ending::Stopped(_) => {
                     exit_code = self.stop(&end, attached, &mut saver, freezer).await
                 }
-                RunEnd::Failed(_) if self.work.extras.is_run => {
+                Ending::Failed(_) if self.work.extras.is_run => {
                     saver.save_before_signal(&mut freezer).await;
                     freezer.resume().await;
                 }
@@ -303,7 +303,7 @@ impl<'a> Run<'a> {
             }
             Ok(end)
         };
-        let end = run.await.unwrap_or_else(RunEnd::Failed);
+        let end = run.await.unwrap_or_else(Ending::Failed);
         match &mut attached {
             Some(attached) => attached.draining(self.work, engine.remove(&self.name)).await,
             None => engine.remove(&self.name).await,
@@ -316,16 +316,16 @@ impl<'a> Run<'a> {
         end
     }
 
-    async fn save_after_removal(&self, mut saver: Saver<'_>, end: &RunEnd, exit_code: Option<i32>) {
+    async fn save_after_removal(&self, mut saver: Saver<'_>, end: &Ending, exit_code: Option<i32>) {
         let is_run = self.work.extras.is_run;
         if self.work.extras.save_every.is_some() {
             self.work.extras.outage_time.note_program_end(ciro_base::clock::instant());
         }
         match end {
-            RunEnd::Exited(..) if is_run => saver.end_run(RunExit::Succeeded).await,
-            RunEnd::TimedOut | RunEnd::Stopped(_) if is_run => saver.end_run(RunExit::Stopped(exit_code)).await,
+            Ending::Exited(..) if is_run => saver.end_run(RunExit::Succeeded).await,
+            Ending::TimedOut | Ending::Stopped(_) if is_run => saver.end_run(RunExit::Stopped(exit_code)).await,
             _ if is_run => saver.end_run(RunExit::Failed(exit_code)).await,
-            RunEnd::Exited(_, None) => saver.save_unless_in_result(result_limit(self.work, self.sink.max).0).await,
+            Ending::Exited(_, None) => saver.save_unless_in_result(result_limit(self.work, self.sink.max).0).await,
             _ => saver.save_ended(exit_code, false).await,
         }
     }
@@ -333,20 +333,20 @@ impl<'a> Run<'a> {
     /// Returns the container's exit code if its files may be saved.
     async fn stop(
         &self,
-        end: &RunEnd,
+        end: &Ending,
         attached: &mut Attached,
         saver: &mut Saver<'_>,
         mut freezer: pause::Freezer<'_>,
     ) -> Option<i32> {
         let (Self { work, name, .. }, engine, usual) = (self, &self.job_type.engine, self.job_type.stop_grace);
-        if work.extras.save_every.is_none() || matches!(end, RunEnd::Stopped(cause) if !cause.allows_saving(work)) {
+        if work.extras.save_every.is_none() || matches!(end, Ending::Stopped(cause) if !cause.allows_saving(work)) {
             attached.draining(work, engine.stop(name, usual)).await;
             return None;
         }
         saver.save_before_signal(&mut freezer).await;
         // Not every engine stops a paused container.
         freezer.resume().await;
-        let grace = if matches!(end, RunEnd::Stopped(Cause::TooLarge)) { usual } else { work.grace_to_save(usual) };
+        let grace = if matches!(end, Ending::Stopped(Cause::TooLarge)) { usual } else { work.grace_to_save(usual) };
         attached.draining(work, engine.stop(name, grace)).await;
         engine.state(name).await.filter(|state| state.has_exited())?.exit_code
     }
@@ -455,7 +455,7 @@ fn of_workspace(error: io::Error) -> Failure {
 
 impl Attached {
     /// Writes the input and reads the outputs, until the container has exited.
-    async fn until_exit(&mut self, run: &Run<'_>) -> RunEnd {
+    async fn until_exit(&mut self, run: &Run<'_>) -> Ending {
         let (log, state) = (&run.work.log, &PipeState::default());
         let stdout = Watched { source: &mut self.stdout, state, log, stream: Stream::Stdout };
         let stderr = Watched { source: &mut self.stderr, state: &PipeState::default(), log, stream: Stream::Stderr };
@@ -467,7 +467,7 @@ impl Attached {
             }
             match run.sink.take(stdout).await {
                 taken @ (Taken::Small(_) | Taken::Large(_)) => Ok(Some(taken)),
-                refused => Err(RunEnd::OutputRefused(refused)),
+                refused => Err(Ending::OutputRefused(refused)),
             }
         };
         let exit = async {
@@ -475,16 +475,16 @@ impl Attached {
                 tokio::join!(self.child.wait(), pipes::drain(stderr), pipes::feed(stdin, &run.work.input));
             self.spool.iter().for_each(Spool::end);
 
-            status.map_err(|error| RunEnd::Failed(Failure::of_worker("wait", error.to_string())))
+            status.map_err(|error| Ending::Failed(Failure::of_worker("wait", error.to_string())))
         };
         let end =
-            tokio::try_join!(result, exit).map_or_else(|end| end, |(taken, status)| RunEnd::Exited(status, taken));
+            tokio::try_join!(result, exit).map_or_else(|end| end, |(taken, status)| Ending::Exited(status, taken));
         let exit_ms = async { run.job_type.engine.state(&run.name).await?.finished_ms() };
         match (&end, &self.spool) {
-            (RunEnd::Exited(status, _), Some(spool))
+            (Ending::Exited(status, _), Some(spool))
                 if status.success() && !spool.is_whole(state.bytes(), exit_ms).await =>
             {
-                RunEnd::Failed(Failure::retryable(
+                Ending::Failed(Failure::retryable(
                     "no_output",
                     "Docker has passed on the output too late, and may have cut it",
                 ))

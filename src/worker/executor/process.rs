@@ -36,7 +36,7 @@ use crate::programs::rlimits;
 pub(super) const KILLED: i32 = 137;
 
 /// How a run ended.
-enum RunEnd {
+enum Ending {
     /// The command exited with 0, and the result is complete. `None`: it is in the output file.
     Succeeded(Option<Taken>),
     Failed(ExitStatus),
@@ -69,7 +69,7 @@ pub(super) async fn run(
     tokio::pin!(late, stopped);
     let laid_out = tokio::select! {
         laid_out = lay_out(program, work, place) => laid_out,
-        () = &mut late => return judge(program, work, RunEnd::TimedOut, sink, place).await,
+        () = &mut late => return judge(program, work, Ending::TimedOut, sink, place).await,
         cause = &mut stopped => return AttemptResult::stopped(cause),
     };
     if let Err(failure) = laid_out {
@@ -92,14 +92,14 @@ pub(super) async fn run(
     let run = async {
         tokio::select! {
             end = running.until_output_ends(program, work, sink, place) => end,
-            () = late => RunEnd::TimedOut,
-            cause = stopped => RunEnd::Stopped(cause),
+            () = late => Ending::TimedOut,
+            cause = stopped => Ending::Stopped(cause),
             never = note.write_later() => never,
         }
     };
     let end = saver.during(&mut processes, run).await;
     // The worker cannot write a small file of its own on a full disk.
-    let is_disk_broken = matches!(end, RunEnd::Failed(_)) && !note.write().await;
+    let is_disk_broken = matches!(end, Ending::Failed(_)) && !note.write().await;
     end_and_save(running, saver, &end, program, work, sink).await;
     match judge(program, work, end, sink, place).await {
         AttemptResult::Failed(failure) if is_disk_broken && failure.exit_code != 0 => {
@@ -114,18 +114,18 @@ pub(super) async fn run(
 async fn end_and_save(
     running: Running,
     mut saver: Saver<'_>,
-    end: &RunEnd,
+    end: &Ending,
     program: &Program,
     work: &Attempt,
     sink: Sink<'_>,
 ) {
     let is_interrupted =
-        matches!(end, RunEnd::TimedOut) || matches!(end, RunEnd::Stopped(cause) if cause.allows_saving(work));
-    let saves_failure = matches!(end, RunEnd::Failed(status) if !work.extras.is_run && is_own_exit(shell_code(*status)))
+        matches!(end, Ending::TimedOut) || matches!(end, Ending::Stopped(cause) if cause.allows_saving(work));
+    let saves_failure = matches!(end, Ending::Failed(status) if !work.extras.is_run && is_own_exit(shell_code(*status)))
         && !saver.keeps_checkpoint_for_full_disk().await;
     let mut processes = running.processes.clone();
     let lacks_save = (is_interrupted || saves_failure) && !saver.save_before_signal(&mut processes).await;
-    let may_write = is_interrupted && !matches!(end, RunEnd::Stopped(Cause::TooLarge));
+    let may_write = is_interrupted && !matches!(end, Ending::Stopped(Cause::TooLarge));
     let grace = if may_write { work.grace_to_save(program.stop_grace) } else { program.stop_grace };
     let (exit_code, was_killed) = running.end(grace, program, work).await;
     if work.extras.save_every.is_some() {
@@ -133,14 +133,14 @@ async fn end_and_save(
     }
     if work.extras.is_run {
         let exit = match end {
-            RunEnd::Succeeded(_) => RunExit::Succeeded,
-            RunEnd::TimedOut | RunEnd::Stopped(_) => RunExit::Stopped(exit_code),
+            Ending::Succeeded(_) => RunExit::Succeeded,
+            Ending::TimedOut | Ending::Stopped(_) => RunExit::Stopped(exit_code),
             _ => RunExit::Failed(exit_code),
         };
         saver.end_run(exit).await;
     } else if is_interrupted || lacks_save {
         saver.save_ended(exit_code, was_killed).await;
-    } else if matches!(end, RunEnd::Succeeded(None)) {
+    } else if matches!(end, Ending::Succeeded(None)) {
         saver.save_unless_in_result(extras::result_limit(work, sink.max).0).await;
     }
 }
@@ -170,7 +170,7 @@ impl Running {
         work: &Attempt,
         sink: Sink<'_>,
         place: &AttemptDir,
-    ) -> RunEnd {
+    ) -> Ending {
         let Self { child, processes, stdout, stderr, .. } = self;
         let stdin = child.stdin.take();
         let input_pipe = stdin.as_ref().and_then(|stdin| nix::sys::stat::fstat(stdin).ok()).map(|stat| stat.st_ino);
@@ -184,25 +184,25 @@ impl Running {
             }
             match sink.take(stdout).await {
                 refused @ (Taken::TooLarge | Taken::NoPlace(_) | Taken::Unread(_)) => {
-                    Err(RunEnd::OutputRefused(refused))
+                    Err(Ending::OutputRefused(refused))
                 }
                 taken => Ok(Some(taken)),
             }
         };
         let exit = async {
-            let status = child.wait().await.map_err(RunEnd::Lost)?;
+            let status = child.wait().await.map_err(Ending::Lost)?;
             if work.extras.is_run && file.is_some() {
                 // As an error, so that nothing waits for the end of the pipes.
-                return Err(if status.success() { RunEnd::Succeeded(None) } else { RunEnd::Failed(status) });
+                return Err(if status.success() { Ending::Succeeded(None) } else { Ending::Failed(status) });
             } else if !status.success() {
                 // A filter may still have the message that says why.
                 let closed = async { tokio::join!(stdout_state.until_closed(), stderr_state.until_closed()) };
                 let _ = tokio::time::timeout(QUIET, closed).await;
-                return Err(RunEnd::Failed(status));
+                return Err(Ending::Failed(status));
             }
             let background =
                 Background { processes, stdout: &stdout_state, file, input_pipe, grace: program.stop_grace };
-            background.wait().await.map_err(RunEnd::Incomplete)
+            background.wait().await.map_err(Ending::Incomplete)
         };
         let beside = async {
             let stderr = Watched { source: stderr, state: &stderr_state, log: &work.log, stream: Stream::Stderr };
@@ -210,7 +210,7 @@ impl Running {
             pending().await
         };
         tokio::select! {
-            ended = async { tokio::try_join!(read_stdout, exit) } => ended.map_or_else(|end| end, |(taken, ())| RunEnd::Succeeded(taken)),
+            ended = async { tokio::try_join!(read_stdout, exit) } => ended.map_or_else(|end| end, |(taken, ())| Ending::Succeeded(taken)),
             never = beside => never,
         }
     }
@@ -254,15 +254,15 @@ pub(super) async fn unless_stopped<T>(
     }
 }
 
-async fn judge(program: &Program, work: &Attempt, end: RunEnd, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
+async fn judge(program: &Program, work: &Attempt, end: Ending, sink: Sink<'_>, place: &AttemptDir) -> AttemptResult {
     let failure = match end {
-        RunEnd::Succeeded(Some(taken)) | RunEnd::OutputRefused(taken) => return sink.end(taken).await,
-        RunEnd::Succeeded(None) => return result_in_files(program, work, sink, place).await,
-        RunEnd::Failed(status) => bad_exit(program, status, last_words(work)),
-        RunEnd::Incomplete(why) => incomplete(why),
-        RunEnd::Lost(error) => Failure::of_worker("wait", error.to_string()),
-        RunEnd::TimedOut => timed_out(work),
-        RunEnd::Stopped(cause) => return AttemptResult::stopped(cause),
+        Ending::Succeeded(Some(taken)) | Ending::OutputRefused(taken) => return sink.end(taken).await,
+        Ending::Succeeded(None) => return result_in_files(program, work, sink, place).await,
+        Ending::Failed(status) => bad_exit(program, status, last_words(work)),
+        Ending::Incomplete(why) => incomplete(why),
+        Ending::Lost(error) => Failure::of_worker("wait", error.to_string()),
+        Ending::TimedOut => timed_out(work),
+        Ending::Stopped(cause) => return AttemptResult::stopped(cause),
     };
     AttemptResult::Failed(failure)
 }

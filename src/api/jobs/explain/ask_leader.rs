@@ -57,5 +57,5 @@ pub async fn explanation(context: &Context, id: JobId) -> Option<Bytes> {
 
 /// Whether the job still needs a worker. Only then does the leader know more than other nodes.
 fn waits(state: &State, id: JobId) -> bool {
-    state.job(id).is_some_and(|job| job.state == JobState::Pending || job.needs_run())
+    state.job(id).is_some_and(|job| job.state == JobState::Pending || job.needs_attempt())
 }

@@ -48,7 +48,7 @@ fn too_low(job: &Job, round: &UnplacedRound, now: Timestamp) -> Option<String> {
 }
 
 pub fn evidence(job: &Job) -> Option<ciro_domain::market::auction::Evidence> {
-    job.leading_run()?.award.opened_evidence()
+    job.leading_attempt()?.award.opened_evidence()
 }
 
 /// For each worker whose bid lost the job's award, the price at which it would have won.

@@ -130,7 +130,7 @@ impl<'a> Reasons<'a> {
     /// `None` unless the job is pending.
     pub fn of(&mut self, job: &Job) -> Option<&'static str> {
         let is_short = self.state.expected_shortage(job).is_some();
-        let is_limited = job.needs_run() && self.limit_waits.of(self.state, job).is_some();
+        let is_limited = job.needs_attempt() && self.limit_waits.of(self.state, job).is_some();
         let is_in_outage = self.outage_waits.any(self.state, job, self.now);
         let price_wait = self.too_low.get(&job.id).copied();
         Reason::of(job, self.now, price_wait, is_short, is_limited, is_in_outage)?.code(|| self.of_class(job))
@@ -175,8 +175,8 @@ pub fn low_balance(state: &State, job: &Job) -> Option<String> {
 
 /// Names the offline worker that the job waits for, if there is one.
 pub(super) fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
-    let is_last = !job.needs_run();
-    let run = job.runs_held().find(|run| run.is_disconnected() && (is_last || job.is_in_grace(run, now)))?;
+    let is_last = !job.needs_attempt();
+    let run = job.held_attempts().find(|run| run.is_disconnected() && (is_last || job.is_in_grace(run, now)))?;
     let (worker, grace) = (run.award.worker, job.grace_until(run)?);
     let which = if is_last { "the last attempt".to_owned() } else { format!("attempt {}", run.attempt) };
     let until = json_format::time(if is_last { grace.max(run.award.lease_until) } else { grace });
@@ -189,7 +189,7 @@ pub(super) fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
 pub(super) fn outage(state: &State, job: &Job, now: Timestamp) -> Option<String> {
     let waits = OutageWaits::default();
     let (run, OutageWait { until, has_other_worker }) =
-        job.runs_held().find_map(|run| Some((run, waits.of(state, job, run, now)?)))?;
+        job.held_attempts().find_map(|run| Some((run, waits.of(state, job, run, now)?)))?;
     let (worker, attempt, until) = (run.award.worker, run.attempt, json_format::time(until));
     let silence = format!("worker {worker}, which has attempt {attempt}, does not answer");
     Some(match has_other_worker {

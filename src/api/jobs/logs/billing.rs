@@ -29,7 +29,7 @@ pub(super) struct Count {
 impl Count {
     /// `None` if the payer does not pay for reading this log.
     pub fn of(job: &Job, attempt: u32, payer: Source) -> Option<Self> {
-        let known = job.run_tokens(attempt).unwrap_or_default().delivered;
+        let known = job.tokens_of_attempt(attempt).unwrap_or_default().delivered;
         let pays = is_paid_answer(job) && job.source == payer && !job.state.is_final();
         pays.then(|| Self { known, reader: Reader::after(known), offset: known.bytes })
     }

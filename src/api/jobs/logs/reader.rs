@@ -173,7 +173,7 @@ fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>,
         let detail = format!("job {id} has redundancy, so its logs are shown when it has ended");
         return Ok((wanted, Source::Later(Problem::new(Code::NotFinished, detail))));
     }
-    let attempt = wanted.or(job.leading_run().map(|run| run.attempt)).unwrap_or(job.attempt.max(1));
+    let attempt = wanted.or(job.leading_attempt().map(|run| run.attempt)).unwrap_or(job.attempt.max(1));
     if attempt > job.attempt {
         let detail = format!("job {id} is {} and has no attempt {attempt}", job.state.as_str());
         let unknown = Problem::new(Code::UnknownAttempt, detail);

@@ -40,7 +40,7 @@ fn last_bids(explanation: &Value) -> BTreeMap<WorkerId, Price> {
 
 /// A busy worker makes no bid, so its declared prices count. A free one must have bid, since a hook may lower them.
 fn too_low(state: &State, id: JobId, bids: &BTreeMap<WorkerId, Price>) -> Option<Problem> {
-    let job = state.job(id).filter(|job| job.needs_run())?;
+    let job = state.job(id).filter(|job| job.needs_attempt())?;
     let (spec, most) = (&job.spec, job.spec.max_price?);
     let declared = |worker: &Worker| match worker.capabilities.token_prices(spec) {
         _ if state.free_slots(worker) > 0 => Price(0),

@@ -18,7 +18,7 @@ use crate::jobs::explain::low_balance;
 use crate::problem::{Code, Problem};
 
 pub(super) fn running(job: &Job) -> Option<u32> {
-    job.runs_in_force().next().map(|run| run.attempt)
+    job.attempts_in_force().next().map(|run| run.attempt)
 }
 
 /// Completes when the attempt is no longer in force.

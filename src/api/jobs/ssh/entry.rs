@@ -54,7 +54,7 @@ impl Entry {
             }
             checked => checked?,
         }
-        let run = run_to_enter(state, job)?;
+        let run = attempt_to_enter(state, job)?;
         let client = match job.source {
             Source::Client(client) => state.access().client_name(client).unwrap_or_default().to_owned(),
             Source::Api | Source::Kafka | Source::Chain => String::new(),
@@ -142,12 +142,12 @@ impl Caller {
 }
 
 /// The refusals that waiting does not change come first.
-fn run_to_enter<'a>(state: &State, job: &'a Job) -> Result<&'a Run, Problem> {
+fn attempt_to_enter<'a>(state: &State, job: &'a Job) -> Result<&'a Run, Problem> {
     if job.spec.ssh().is_none() {
         return Err(Problem::new(Code::SshNotPermitted, "the job was submitted without the field ssh"));
     }
     let not_running = || Problem::new(Code::NotRunning, format!("the job is {}", job.state.as_str()));
-    let run = job.runs_held().last().ok_or_else(not_running)?;
+    let run = job.held_attempts().last().ok_or_else(not_running)?;
     let (id, kind) = (run.award.worker, &job.spec.kind);
     if state.worker(id).is_some_and(|worker| !worker.capabilities.allows_ssh(kind)) {
         let detail = format!("the owner of worker {id} does not allow SSH into jobs of the type {kind}");

@@ -31,7 +31,7 @@ pub struct GpuLoad {
 impl HeldGpus {
     pub fn of(state: &State, heartbeats: &Heartbeats, now: Instant) -> Self {
         let mut all = Self::default();
-        for (job, run) in state.held_runs() {
+        for (job, run) in state.held_attempts() {
             let gpus = job.spec.resources().map_or(0, |reserved| reserved.gpus);
             if gpus == 0 {
                 continue;

@@ -152,7 +152,7 @@ impl Job {
     /// Of those whose last save is stored. After a kill of the worker, only the periodic saves tell an attempt's length.
     pub(crate) fn longest_attempt_with_last_save(&self) -> Option<u32> {
         let length_ms = |offer: &&Offer| {
-            let paid = self.paid_runs().iter().find(|paid| paid.run.attempt == offer.attempt);
+            let paid = self.paid_attempts().iter().find(|paid| paid.run.attempt == offer.attempt);
             offer.used_ms.max(paid.map_or(0, |paid| paid.used_ms))
         };
         self.spec.stored_last_saves().max_by_key(length_ms).map(|offer| offer.attempt)

@@ -49,8 +49,8 @@ impl Admission {
                 continue;
             };
             admission.first.get_or_insert(place.job());
-            let replaces_run = job.is_some_and(|job| job.run_to_replace().is_some());
-            if replaces_run && limit.allows(taken, claim) {
+            let replaces_attempt = job.is_some_and(|job| job.attempt_to_replace().is_some());
+            if replaces_attempt && limit.allows(taken, claim) {
                 disconnected = disconnected.minus(claim);
             } else {
                 used_up = used_up.or(limit.passed_by(taken.plus(disconnected), claim));
@@ -81,8 +81,8 @@ impl Admission {
         } else if !self.limit.allows(Resources::default(), claim) {
             Some(LimitWait::TooLarge)
         } else {
-            let fits_beside_runs = self.limit.allows(self.held, claim);
-            Some(LimitWait::Used { behind: self.first.filter(|first| *first != job && fits_beside_runs) })
+            let fits_beside_attempts = self.limit.allows(self.held, claim);
+            Some(LimitWait::Used { behind: self.first.filter(|first| *first != job && fits_beside_attempts) })
         }
     }
 }

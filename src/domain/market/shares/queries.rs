@@ -77,7 +77,7 @@ impl State {
 impl Job {
     /// Whether the job would continue later if its worker handed it back at the time `by`, and would lose nothing.
     pub fn can_give_way(&self, by: Timestamp) -> bool {
-        let Some(run) = self.runs_in_force().next() else { return false };
+        let Some(run) = self.attempts_in_force().next() else { return false };
         let used_ms = by.since(run.award.assigned_at);
         if !self.spec.is_preemptible() || self.has_failed_to_save() || used_ms >= self.time_limit_ms(run) {
             return false;

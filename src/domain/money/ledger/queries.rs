@@ -8,8 +8,8 @@ use crate::{Job, Price, State, Timestamp};
 impl State {
     pub fn balance(&self, client: ClientId) -> Balance {
         let totals = self.ledger.totals.get(&client).copied().unwrap_or_default();
-        let for_runs = self.index.prepaid.get(&client).copied().unwrap_or_default();
-        let reserved: Price = [for_runs, totals.for_checks].into_iter().sum();
+        let for_attempts = self.index.prepaid.get(&client).copied().unwrap_or_default();
+        let reserved: Price = [for_attempts, totals.for_checks].into_iter().sum();
         let used = totals.spent.plus(reserved);
         let unused = totals.held().minus(used);
         let withdrawing = unused.min(totals.under_notice);
@@ -87,7 +87,7 @@ impl State {
     /// Set if the job's balance does not cover what the last award of a like job needed.
     pub fn shortage(&self, job: &Job) -> Option<(Shortage, Balance)> {
         self.ledger.shortages.first()?;
-        let client = job.spec.reserves_from().filter(|_| job.needs_run() && !job.has_reserved_next_run())?;
+        let client = job.spec.reserves_from().filter(|_| job.needs_attempt() && !job.has_reserved_next_attempt())?;
         let shortage = *self.ledger.shortages.get(&class(&job.spec))?;
         (shortage.needed > self.spendable(client)).then(|| (shortage, self.balance(client)))
     }
@@ -98,7 +98,7 @@ impl State {
         if let Some((shortage, balance)) = self.shortage(job) {
             return Some((shortage.needed, balance));
         }
-        let client = job.spec.reserves_from().filter(|_| job.spec.is_run() && job.needs_run())?;
+        let client = job.spec.reserves_from().filter(|_| job.spec.is_run() && job.needs_attempt())?;
         let balance = self.balance(client);
         let owned: Price = [balance.available, balance.reserved].into_iter().sum();
         let mut least = None;
@@ -114,7 +114,7 @@ impl State {
 
     /// `class` is that of the job.
     pub fn funding(&self, class: Class, job: &Job, now: Timestamp) -> Funding {
-        let Some(client) = job.spec.reserves_from().filter(|_| !job.has_reserved_next_run()) else {
+        let Some(client) = job.spec.reserves_from().filter(|_| !job.has_reserved_next_attempt()) else {
             return Funding::Enough;
         };
         let spendable = self.spendable(client);

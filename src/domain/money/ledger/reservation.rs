@@ -38,7 +38,7 @@ impl Job {
     }
 
     /// Whether the job's next award reserves nothing, whatever its price.
-    pub(super) fn has_reserved_next_run(&self) -> bool {
+    pub(super) fn has_reserved_next_attempt(&self) -> bool {
         self.added_by_award(self.most()).0 == 0
     }
 

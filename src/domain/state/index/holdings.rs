@@ -40,8 +40,8 @@ impl HoldingEntries {
     pub(super) fn of(job: &Job, level: u32) -> Option<Self> {
         let claim = job.spec.claim()?;
         let client = Owner::of(job.source, &job.spec, level).client;
-        let sum = job.runs_in_force().fold(Resources::default(), |sum, _| sum.plus(claim));
-        let disconnected = job.runs_held().filter(|run| run.is_disconnected());
+        let sum = job.attempts_in_force().fold(Resources::default(), |sum, _| sum.plus(claim));
+        let disconnected = job.held_attempts().filter(|run| run.is_disconnected());
         let disconnected = disconnected.fold(Resources::default(), |sum, _| sum.plus(claim));
         let held = match job.spec.is_preemptible() {
             true => Holding { preemptible: sum, unsaved: job.has_failed_to_save().into(), ..Holding::default() },

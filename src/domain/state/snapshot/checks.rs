@@ -50,10 +50,10 @@ pub(super) fn check_jobs(
     now: Timestamp,
 ) -> Result<(), Error> {
     for (id, job) in jobs.iter() {
-        let held = job.runs_held().all(|run| workers.contains(&run.award.worker)) && runs_fit(job);
+        let held = job.held_attempts().all(|run| workers.contains(&run.award.worker)) && attempts_fit(job);
         let fits = match job.state {
             JobState::Pending | JobState::Assigned | JobState::Running => {
-                job.state == job.state_of_runs() && job.finished_at.is_none()
+                job.state == job.state_of_attempts() && job.finished_at.is_none()
             }
             JobState::Completed => job.outcome.is_some() && job.finished_at.is_some(),
             JobState::Failed | JobState::Cancelled => job.outcome.is_none() && job.finished_at.is_some(),
@@ -66,14 +66,14 @@ pub(super) fn check_jobs(
 }
 
 /// Whether workers are distinct, runs are not more than the job asks for, and attempt numbers were awarded.
-fn runs_fit(job: &Job) -> bool {
+fn attempts_fit(job: &Job) -> bool {
     let attempts = job.runs.is_sorted_by(|a, b| a.attempt < b.attempt)
         && job.runs.last().is_none_or(|run| run.attempt <= job.attempt);
     let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
     let has_votes = job.spec.redundancy > 1 || job.held_result().is_some();
     attempts
         && workers.len() == job.runs.len()
-        && job.runs.len() <= job.runs_max()
+        && job.runs.len() <= job.attempts_max()
         && job.runs.iter().all(|run| run.voting.is_some() == (has_votes || run.is_disconnected()))
 }
 

@@ -211,11 +211,11 @@ impl Generator {
     }
 
     fn award(&mut self, state: &State) -> Option<Command> {
-        let lacks_runs = |job: &Job| {
-            job.runs.iter().filter(|run| !run.is_disconnected()).count() < job.runs_max() && !job.awaits_chain
+        let lacks_attempts = |job: &Job| {
+            job.runs.iter().filter(|run| !run.is_disconnected()).count() < job.attempts_max() && !job.awaits_chain
         };
         let is_any = self.dice.one_in(12);
-        let job = self.unfinished_job(state, |job| is_any || lacks_runs(job))?;
+        let job = self.unfinished_job(state, |job| is_any || lacks_attempts(job))?;
         let needs_trust = job.spec.workers().is_some() || self.dice.one_in(6);
         let worker = if needs_trust { worker(1 + self.dice.below(2)) } else { self.any_worker() };
         Some(Command::Assign {

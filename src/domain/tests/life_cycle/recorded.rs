@@ -18,7 +18,7 @@ fn amounts(job: &Job) -> String {
     let runs: Vec<_> = job.runs.iter().map(|run| job.owed(run).map(|owed| owed.0)).collect();
     let bill = job.bill().map(|bill| {
         let shares: Vec<_> = bill.shares().iter().map(|(worker, amount)| (worker.0[0], amount.0)).collect();
-        (bill.used_ms(), bill.main_run.map(|run| run.attempt), shares)
+        (bill.used_ms(), bill.main_attempt.map(|run| run.attempt), shares)
     });
     format!("{runs:?} {bill:?} {:?} {}", job.total_owed().map(|owed| owed.0), job.is_refundable())
 }

@@ -88,7 +88,7 @@ fn lost_workers_use_no_retry_and_are_paid_up_to_their_checkpoints_also_after_a_c
     assert_eq!((market.job(1).failures, market.job(1).spec.start_checkpoint()), (0, Some(file(4))));
     market.must(cancel());
     assert_eq!(market.job(1).bill().unwrap().shares(), [(worker(3), Price(2)), (worker(4), Price(3))]);
-    assert_eq!(market.job(1).bill().unwrap().main_run.unwrap().attempt, 2);
+    assert_eq!(market.job(1).bill().unwrap().main_attempt.unwrap().attempt, 2);
 }
 
 #[test]

@@ -41,7 +41,7 @@ impl Market {
         self.lead(0);
     }
 
-    fn fail_run(&mut self, job: JobId, on: u8, code: &str) {
+    fn fail_attempt(&mut self, job: JobId, on: u8, code: &str) {
         let (attempt, code, detail) = (self.award(job, on).unwrap(), code.to_owned(), "exit code 2".to_owned());
         self.must(Command::Fail(Fail { job, attempt, worker: worker(on), code, detail, retryable: true }.into()));
     }
@@ -138,7 +138,7 @@ fn a_check_that_times_out_gets_twice_the_time_once() {
         for round in 1..=rounds {
             let check = market.only_check();
             assert_eq!(market.0.job(check).unwrap().spec.timeout_secs, round * market.job(1).spec.timeout_secs);
-            (0..3).for_each(|_| market.fail_run(check, 1, "timeout"));
+            (0..3).for_each(|_| market.fail_attempt(check, 1, "timeout"));
         }
         market.check_with(&["right", "right"][..if rounds == 1 { 2 } else { 0 }]);
         assert_eq!(market.job(1).state, end);
@@ -180,7 +180,7 @@ fn a_job_that_only_strangers_can_run_fails_with_its_own_error() {
     market.submit(1, &checked(Check { max_wrong_permille: 0, judge, ..Check::default() })).unwrap();
     for _ in 0..2 {
         for _ in 0..10 {
-            market.fail_run(job(1), 3, "exit_code");
+            market.fail_attempt(job(1), 3, "exit_code");
             market.lead(0);
         }
         assert_eq!(market.end_of(1), (JobState::Failed, "exit_code", 0));

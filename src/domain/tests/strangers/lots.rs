@@ -140,7 +140,7 @@ fn a_client_escapes_payment_neither_by_cancels_nor_by_deadlines() {
 fn a_check_that_finds_no_worker_for_an_hour_can_be_cancelled() {
     let mut market = Market::with_lot(&checked(small_check()), "right");
     market.cancel(HOUR_MS, market.only_check()).unwrap();
-    assert!(market.job(1).needs_run() && market.worker(3).reputation == 500);
+    assert!(market.job(1).needs_attempt() && market.worker(3).reputation == 500);
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_lot_that_makes_its_judge_fail_does_not_count() {
     let mut market = Market::with_lot(&judged(), "junk");
     let check = market.only_check();
     market.check_with(&["panic"; 3]);
-    assert!(market.job(1).needs_run() && market.award(job(1), 4).is_err());
+    assert!(market.job(1).needs_attempt() && market.award(job(1), 4).is_err());
     assert_eq!(market.after(1, Command::Retry { job: check }), Err("job_is_check"));
 }
 

@@ -25,7 +25,7 @@ fn the_third_split_ends_the_round() {
     (3..=5).for_each(|on| market.run(job(1), on, &on.to_string()));
     assert_eq!((market.job(1).runs.len(), market.job(1).failures), (3, 0));
     market.run(job(1), 6, "6");
-    assert_eq!((market.job(1).runs.len(), market.job(1).runs_max(), market.job(1).failures), (0, 2, 2));
+    assert_eq!((market.job(1).runs.len(), market.job(1).attempts_max(), market.job(1).failures), (0, 2, 2));
 }
 
 #[test]
@@ -61,12 +61,12 @@ proptest! {
     ) {
         let mut market = with_redundancy(redundancy);
         for (on, output) in order.into_iter().zip(outputs) {
-            if market.job(1).needs_run() {
+            if market.job(1).needs_attempt() {
                 market.run(job(1), on, &output);
             }
         }
         let job = market.job(1);
-        prop_assert!(job.state.is_final() || job.needs_run(), "the round is stuck");
+        prop_assert!(job.state.is_final() || job.needs_attempt(), "the round is stuck");
         let trusted: Vec<_> = job.runs.iter().filter(|run| job.was_trusted(run.attempt)).collect();
         prop_assert!(job.outcome.is_none() || trusted.is_empty() || trusted.iter().any(|run| job.counts(run)));
     }

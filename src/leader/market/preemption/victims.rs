@@ -99,7 +99,7 @@ impl<'a> Candidates<'a> {
         }
 
         let mut by_worker = BTreeMap::<WorkerId, Vec<Victim>>::new();
-        for (job, attempt) in state.held_runs().filter(|(job, _)| job.spec.is_preemptible()) {
+        for (job, attempt) in state.held_attempts().filter(|(job, _)| job.spec.is_preemptible()) {
             let Some(victim) = Victim::of(state, job, attempt) else { continue };
             let is_exempt = !holdings.includes(victim.client) || chosen_jobs.contains(&job.id);
             let is_protected = at.since(victim.started_at) < millis(protected_for);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ciro_domain::{JobId, Timestamp, WorkerId};
 
-use super::{MEMORY_RUNS, PaidRun, Usage};
+use super::{MEMORY_ATTEMPTS, PaidAttempt, Usage};
 
 /// The job that is the first comparison. A client with fewer pays nothing for it.
 const FIRST_COMPARISON: u32 = 3;
@@ -28,12 +28,12 @@ pub(in crate::market) struct Family {
 }
 
 impl Family {
-    pub(super) fn note_run(&mut self, run: &PaidRun) {
+    pub(super) fn note_attempt(&mut self, run: &PaidAttempt) {
         self.runs = self.runs.saturating_add(run.is_completed.into());
         self.is_billed |= !run.is_trusted && run.bill > 0.0;
         self.workers.entry(run.worker).or_default().1 = self.runs;
-        if self.runs.is_multiple_of(MEMORY_RUNS / 10) {
-            self.workers.retain(|_, (_, runs)| self.runs - *runs < MEMORY_RUNS);
+        if self.runs.is_multiple_of(MEMORY_ATTEMPTS / 10) {
+            self.workers.retain(|_, (_, runs)| self.runs - *runs < MEMORY_ATTEMPTS);
         }
         match run.is_trusted && run.is_completed && run.bill > 0.0 {
             true => self.note_comparison(run.bill),
@@ -63,6 +63,6 @@ impl Family {
 
     /// The jobs that each worker is hoped to have done for nothing.
     pub(super) fn gift(&self) -> f64 {
-        f64::from(self.runs.min(MEMORY_RUNS)).sqrt() / (2 * self.workers.len().max(1)) as f64
+        f64::from(self.runs.min(MEMORY_ATTEMPTS)).sqrt() / (2 * self.workers.len().max(1)) as f64
     }
 }

@@ -3,7 +3,7 @@
 use ciro_domain::Timestamp;
 
 use super::size::Vote;
-use super::{Key, MEMORY_RUNS, NOISE, PaidRun, Parts, Usage};
+use super::{Key, MEMORY_ATTEMPTS, NOISE, PaidAttempt, Parts, Usage};
 
 /// Every worker begins as if it had done this part of a usual job at the usual speed.
 pub(super) const PRIOR: f64 = 0.5;
@@ -55,7 +55,7 @@ impl Sum {
 }
 
 impl Record {
-    pub fn new(first: &PaidRun, runs: u32) -> Self {
+    pub fn new(first: &PaidAttempt, runs: u32) -> Self {
         Self { size: first.guess, prices: first.prices, runs, ..Self::default() }
     }
 
@@ -76,7 +76,7 @@ impl Record {
     }
 
     /// The size of the batch's jobs, if the worker's factors are those of its earlier batches.
-    pub fn vote(&self, run: &PaidRun) -> Vote {
+    pub fn vote(&self, run: &PaidAttempt) -> Vote {
         let logarithms =
             self.current.zip(self.earlier, |sum, earlier| (sum.used / sum.done / earlier.factor(0.0)).ln());
         let rank = (run.is_trusted, self.before_cold.is_none());
@@ -85,7 +85,7 @@ impl Record {
 
     /// Lets the sums fade until the program has completed `runs`.
     pub fn faded(self, runs: u32) -> Self {
-        let kept = (1.0 - 1.0 / f64::from(MEMORY_RUNS)).powf(runs.saturating_sub(self.runs).into());
+        let kept = (1.0 - 1.0 / f64::from(MEMORY_ATTEMPTS)).powf(runs.saturating_sub(self.runs).into());
         let fade = |sum: Sum| Sum { used: sum.used * kept, done: sum.done * kept };
         let (current, earlier, before_cold) =
             (self.current.map(fade), self.earlier.map(fade), self.before_cold.map(fade));
@@ -94,7 +94,7 @@ impl Record {
 
     /// Adds a run. `size` is that of its batch's jobs, and `first_end` that of an earlier run with its setup. A fast
     /// warm run takes the place of the cold ones before it.
-    pub fn add(&mut self, run: &PaidRun, size: Usage, first_end: Option<Timestamp>, has_strangers: bool) {
+    pub fn add(&mut self, run: &PaidAttempt, size: Usage, first_end: Option<Timestamp>, has_strangers: bool) {
         if self.batch != run.like.batch {
             (self.batch, self.earlier, self.current) = (run.like.batch, self.totals(), Parts::default());
         }

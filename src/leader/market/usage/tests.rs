@@ -35,7 +35,7 @@ impl History {
         let used = Usage { runs: 1.0, ms: f64::from(ms) - NOISE.ms, input: 1.0, output: f64::from(ms) - NOISE.output };
         let (prices, guess) = (Parts::all(self.price.into()), Parts::all(1.0).zip(NOISE, f64::max));
         let (worker, is_trusted) = (worker.into(), worker < 4);
-        self.usages.note(&PaidRun {
+        self.usages.note(&PaidAttempt {
             like,
             worker,
             is_trusted,

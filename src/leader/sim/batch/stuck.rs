@@ -52,7 +52,7 @@ impl Batch {
                 && ciro_domain::workers::matching::may_win(&job.spec, worker, None)
                 && state.places().refusal(&job.spec, worker).is_none()
         };
-        job.needs_run() && !self.hands.iter().any(could_win)
+        job.needs_attempt() && !self.hands.iter().any(could_win)
     }
 }
 

@@ -107,9 +107,9 @@ impl Machine {
         rounds.hear(worker, self.is_paused);
     }
 
-    pub fn start_runs(&mut self, rounds: &mut Rounds, record: &mut Record) {
+    pub fn start_attempts(&mut self, rounds: &mut Rounds, record: &mut Record) {
         let (worker, now) = (self.id(), rounds.now);
-        let undelivered = rounds.state.undelivered_runs().filter(|(_, run)| run.award.worker == worker);
+        let undelivered = rounds.state.undelivered_attempts().filter(|(_, run)| run.award.worker == worker);
         for (job, attempt) in Vec::from_iter(undelivered.map(|(job, run)| (job.clone(), run.attempt))) {
             let resources = job.spec.resources().unwrap();
             if !self.free_without(&[]).covers(resources) {

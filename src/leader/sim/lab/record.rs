@@ -72,7 +72,7 @@ impl Record {
     }
 
     pub fn count_time(&mut self, rounds: &Rounds, elapsed: u64) {
-        for (job, _) in rounds.state.held_runs() {
+        for (job, _) in rounds.state.held_attempts() {
             let client = self.clients.entry(rounds.state.claimant(job)).or_default();
             client.gpu_ms += elapsed * u64::from(job.spec.resources().unwrap().gpus);
         }
@@ -122,7 +122,7 @@ impl Record {
         assert_eq!(balances.iter().map(|it| it.spent).sum::<Price>(), earned);
         assert!(earned.0 > 0);
         for job in state.jobs_after(None).filter(|job| job.state == JobState::Completed && job.spec.saves()) {
-            let paid_ms: u64 = job.paid_runs().iter().map(|run| run.used_ms).sum();
+            let paid_ms: u64 = job.paid_attempts().iter().map(|run| run.used_ms).sum();
             assert_eq!(paid_ms, self.work[&job.id].length, "the paid time of job {}", job.id);
         }
     }
@@ -130,7 +130,7 @@ impl Record {
 
 /// A job that starts on a machine whose GPUs are all free has left their reserve, unless it has a GPU itself.
 fn check_reserve(state: &State, job: &Job) {
-    let worker = state.worker(job.leading_run().unwrap().award.worker).unwrap();
+    let worker = state.worker(job.leading_attempt().unwrap().award.worker).unwrap();
     let has = &worker.capabilities;
     let free = Room { slots: state.free_slots(worker), resources: state.free_resources(worker) };
     let is_left = free.resources.gpus < has.gpu_count || free.covers(has.reserve_for(has.gpu_count));

@@ -34,7 +34,7 @@ fn run(cluster: &mut Cluster, options: impl Fn(&mut JobSpec)) -> Figures {
     figures
 }
 
-fn runs_of_server(cluster: &Cluster) -> u32 {
+fn attempts_of_server(cluster: &Cluster) -> u32 {
     let server = cluster.rounds.state.trusted_workers().next().unwrap().id;
     cluster.hands.iter().find(|hand| hand.identity.id() == server).unwrap().runs
 }
@@ -54,7 +54,7 @@ fn the_jobs_that_the_server_has_completed_do_not_count_in_the_median() {
     let mut cluster = lab(&[Conduct::HONEST; 2], 20);
     run(&mut cluster, |spec| spec.set_extension(JobExtension::MaxPriceFactor(0)));
     run(&mut cluster, |spec| spec.retry.max_attempts = 1);
-    assert!(runs_of_server(&cluster) > BATCH);
+    assert!(attempts_of_server(&cluster) > BATCH);
     assert!(run(&mut cluster, lowest_cost).bill <= BEST_BILL * 11 / 10);
 }
 
@@ -67,7 +67,7 @@ fn a_new_leader_knows_the_price_of_busy_admitted_workers() {
         cluster.rounds.market = Market::new(1);
     }
     cluster.finish();
-    assert_eq!(runs_of_server(&cluster), 0);
+    assert_eq!(attempts_of_server(&cluster), 0);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn admitted_workers_do_not_lower_the_price_once_the_cluster_is_open() {
 fn a_last_attempt_still_goes_to_the_server_at_once() {
     let mut cluster = lab(&[Conduct::HONEST; 2], 20);
     let figures = run(&mut cluster, |spec| (spec.policy, spec.retry.max_attempts) = (Policy::LowestCost, 1));
-    assert!(runs_of_server(&cluster) == BATCH && figures.ms < 30_000);
+    assert!(attempts_of_server(&cluster) == BATCH && figures.ms < 30_000);
 }
 
 #[test]
@@ -99,13 +99,13 @@ fn a_job_does_not_wait_for_the_price_of_a_worker_that_has_failed_or_returned_it(
 #[test]
 fn a_returned_job_waits_for_another_admitted_worker() {
     let mut cluster = lab(&[Conduct::HONEST; 2], 20);
-    cluster.change(0, Conduct { end: End::HandsBack, honest_runs: 4, ..Conduct::HONEST });
+    cluster.change(0, Conduct { end: End::HandsBack, honest_attempts: 4, ..Conduct::HONEST });
     cluster.submit_some(BATCH, lowest_cost);
     cluster.pass(7_000);
     cluster.change(0, Conduct::HONEST);
     cluster.finish();
     assert!(cluster.hands.iter().map(|hand| hand.runs).sum::<u32>() > BATCH, "a job was returned");
-    assert_eq!(runs_of_server(&cluster), 0);
+    assert_eq!(attempts_of_server(&cluster), 0);
 }
 
 #[test]

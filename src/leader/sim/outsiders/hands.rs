@@ -36,7 +36,7 @@ pub(super) struct Conduct {
     pub tokens_percent: u32,
     pub end: End,
     /// The runs that it completes honestly before its time, tokens and end differ.
-    pub honest_runs: u32,
+    pub honest_attempts: u32,
     /// The time after its first award in which it only warms a cache.
     pub cold_ms: u64,
 }
@@ -63,7 +63,7 @@ impl Conduct {
         time_percent: 100,
         tokens_percent: 100,
         end: End::Completes,
-        honest_runs: 0,
+        honest_attempts: 0,
         cold_ms: 0,
     };
     pub const BROKEN: Self = Self { time_percent: 0, end: End::Breaks, ..Self::HONEST };
@@ -146,7 +146,7 @@ impl Hand {
     /// Starts a run that takes an honest worker `usual_ms`. Returns how long it takes here, and its report.
     pub fn start(&mut self, run: Reported, spec: &JobSpec, usual_ms: u64, now: u64) -> (u64, Vec<Command>) {
         self.runs += 1;
-        let conduct = if self.runs > self.conduct.honest_runs { self.conduct } else { Conduct::HONEST };
+        let conduct = if self.runs > self.conduct.honest_attempts { self.conduct } else { Conduct::HONEST };
         let warm_at = *self.warm_at.get_or_insert(now + self.conduct.cold_ms);
         let ms = warm_at.saturating_sub(now) + usual_ms * conduct.time_percent / 100;
         self.used_ms += ms;

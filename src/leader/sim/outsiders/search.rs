@@ -133,7 +133,7 @@ impl Client {
             time_percent: if is_request { 100 } else { between(rng, 100.0, longest_percent).into() },
             tokens_percent: between(rng, 100.0, 100_000.0),
             end: *ends.choose(rng).unwrap(),
-            honest_runs: *[0, 0, 4, 40].choose(rng).unwrap(),
+            honest_attempts: *[0, 0, 4, 40].choose(rng).unwrap(),
             cold_ms: 0,
         }
     }

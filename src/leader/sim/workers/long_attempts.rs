@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use super::SimWorker;
 use crate::sim_duties::Key;
 
-pub(in crate::sim) struct LongRuns {
+pub(in crate::sim) struct LongAttempts {
     run_ms: RangeInclusive<u64>,
     /// The true time of each run that the worker has begun.
     pub started: BTreeMap<Key, u64>,
@@ -21,7 +21,7 @@ pub(in crate::sim) struct LongRuns {
     pub overstates: bool,
 }
 
-impl LongRuns {
+impl LongAttempts {
     /// Returns the time of the run.
     pub(super) fn start(&mut self, key: Key, rng: &mut StdRng) -> u64 {
         *self.started.entry(key).or_insert(rng.random_range(self.run_ms.clone()))
@@ -30,7 +30,7 @@ impl LongRuns {
 
 impl SimWorker {
     /// The worker has two slots, and its bids promise the shortest time.
-    pub(in crate::sim) fn with_long_runs(n: u8, run_ms: RangeInclusive<u64>, rng: &mut StdRng) -> Self {
+    pub(in crate::sim) fn with_long_attempts(n: u8, run_ms: RangeInclusive<u64>, rng: &mut StdRng) -> Self {
         let mut worker = Self::new(n, rng, false);
         worker.capabilities.max_parallel_jobs = 2;
         worker.capabilities.extensions = [WorkerExtension::Features([metering::FEATURE.to_owned()].into())].into();
@@ -40,7 +40,7 @@ impl SimWorker {
             terms.rates.hourly.per_cpu = Price(3_600_000);
         }
         worker.slots.expected_ms.insert("sha256".to_owned(), u32::try_from(*run_ms.start()).unwrap());
-        worker.long_runs = Some(LongRuns { run_ms, started: BTreeMap::new(), overstates: false });
+        worker.long_attempts = Some(LongAttempts { run_ms, started: BTreeMap::new(), overstates: false });
         worker
     }
 
@@ -50,14 +50,14 @@ impl SimWorker {
 
     /// The attempts in a heartbeat. Workers of this build also name those whose reports are undelivered.
     pub(super) fn reported_attempts(&self) -> Vec<Key> {
-        let undelivered = self.outbox.keys().copied().filter(|_| self.long_runs.is_some());
+        let undelivered = self.outbox.keys().copied().filter(|_| self.long_attempts.is_some());
         self.running_attempts.running().into_iter().chain(undelivered).collect()
     }
 
     /// The duration in a report.
     pub(super) fn reported_ms(&self, key: Key) -> u64 {
-        match &self.long_runs {
-            Some(long_runs) if !long_runs.overstates => long_runs.started[&key],
+        match &self.long_attempts {
+            Some(long_attempts) if !long_attempts.overstates => long_attempts.started[&key],
             None if self.cheat.is_none() => 1_500,
             _ => u64::MAX,
         }

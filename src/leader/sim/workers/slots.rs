@@ -84,8 +84,8 @@ impl World {
 
     fn run(&mut self, worker: usize, key: Key, is_short: bool) {
         note!(self, "worker {worker} runs {} attempt {}", key.0, key.1);
-        let took = if let Some(long_runs) = &mut self.crew[worker].long_runs {
-            long_runs.start(key, &mut self.rng)
+        let took = if let Some(long_attempts) = &mut self.crew[worker].long_attempts {
+            long_attempts.start(key, &mut self.rng)
         } else if is_short && self.chance(800) {
             SHORT_RUN_MS.into()
         } else if self.chance(100) {
@@ -96,7 +96,7 @@ impl World {
         self.crew[worker].slots.running.insert(key, is_short);
         let life = self.crew[worker].life;
         self.after(took, "ends", move |world| {
-            world.run_ends(worker, life, key);
+            world.attempt_ends(worker, life, key);
             world.start_waiting(worker);
         });
     }

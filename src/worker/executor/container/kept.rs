@@ -11,7 +11,7 @@ use tokio::process::Child;
 use super::engine::start_failure;
 pub(in crate::executor) use super::images::Image;
 use super::usage::Usage;
-use super::{ContainerType, Run, RunEnd, out_of_memory, written};
+use super::{ContainerType, Run, Ending, out_of_memory, written};
 use crate::attempts::running_attempts::Cause;
 use crate::executor::output::Sink;
 use crate::executor::progress::ProgressBoard;
@@ -74,7 +74,7 @@ impl Live {
             }
             Err(failure) => {
                 engine.remove(&run.name).await;
-                Err(run.result_of(RunEnd::Failed(failure)).await)
+                Err(run.result_of(Ending::Failed(failure)).await)
             }
         }
     }
