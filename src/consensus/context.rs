@@ -331,7 +331,8 @@ impl NodeContext {
     pub fn log_now(&self) -> Timestamp {
         let log = self.applied.now();
         let time = self.wall_clocks.time(log);
-        let advance = |agreed| self.log_clock.lock().advance(agreed, log, self.applied.has_attempts(), clock::instant());
+        let advance =
+            |agreed| self.log_clock.lock().advance(agreed, log, self.applied.has_attempts(), clock::instant());
         if time.hold.is_some() {
             advance(log)
         } else if time.is_confirmed && log.0 > 0 {

@@ -50,7 +50,8 @@ mod tests {
         let (begun, mut clock, log) = (clock::instant(), LogClock::default(), Timestamp(ahead_ms));
         let mut last = log;
         for micros in (0..=10_000_000).step_by(125) {
-            let time = clock.advance(Timestamp(micros / 1_000), log, has_attempts, begun + Duration::from_micros(micros));
+            let time =
+                clock.advance(Timestamp(micros / 1_000), log, has_attempts, begun + Duration::from_micros(micros));
             assert!(time >= last, "{time:?} after {last:?}");
             last = time;
         }

@@ -369,7 +369,7 @@ impl Files {
         self.on_members.len() > 0
     }
 
-    /// Results whose outputs are still on their workers only. Their runs go on until the outputs are copied.
+    /// Results whose outputs are still on their workers only. Their attempts go on until the outputs are copied.
     pub fn produced(&self) -> impl Iterator<Item = &Arc<Complete>> {
         self.produced.iter().map(|(_, result)| result)
     }

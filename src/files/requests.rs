@@ -1,6 +1,6 @@
 //! Answers the requests of members and workers about files.
 //!
-//! A worker gets only the files of runs that it holds, and only while their jobs allow it. A node below the floor
+//! A worker gets only the files of attempts that it holds, and only while their jobs allow it. A node below the floor
 //! serves no worker.
 
 use std::time::Duration;
@@ -171,7 +171,7 @@ enum Location {
     Parent(JobId),
 }
 
-/// The size and the location of a file that a run of this worker needs.
+/// The size and the location of a file that an attempt of this worker needs.
 fn file_of_attempt(state: &State, worker: WorkerId, sha256: Digest) -> Option<(u64, Location)> {
     let access = state.access();
     let known = state.worker(worker)?;

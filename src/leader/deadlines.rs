@@ -27,7 +27,7 @@ impl PeriodicDuty for Deadlines {
     }
 }
 
-/// A vote has not stalled while one of its runs waits for the end of an outage.
+/// A vote has not stalled while one of its attempts waits for the end of an outage.
 pub(super) fn due(state: &State, now: Timestamp) -> Vec<Command> {
     let waits = OutageWaits::default();
     let stalled = state.stalled(now).filter(|id| !state.job(*id).is_some_and(|job| waits.any(state, job, now)));

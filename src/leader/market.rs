@@ -179,7 +179,8 @@ impl Market {
         if wins.is_empty() { Outcome::Announced } else { Outcome::Awarded(wins) }
     }
 
-    /// Reads how runs have ended, also while no job is open, and tells the workers that are paused for their failures.
+    /// Reads how attempts have ended, also while no job is open, and tells the workers that are paused for their
+    /// failures.
     fn follow_attempts(&mut self, tasks: &Tasks) {
         let (client, record) = (&self.term.context.client, &mut self.auctioneer.planner.memory.record);
         let at = client.log_now();

@@ -443,7 +443,7 @@ impl Executor {
         stop: oneshot::Receiver<Cause>,
     ) -> AttemptResult {
         self.kept.make_room(work).await;
-        let run = async {
+        let execution = async {
             match process {
                 Process::Command(program) => process::run(program, work, sink, place, stop).await,
                 Process::Module(sandbox) => wasm::run(sandbox, work, sink, place, stop).await,
@@ -455,7 +455,7 @@ impl Executor {
             _ => place.scratch(progress::FILE),
         };
         tokio::select! {
-            ended = run => ended,
+            ended = execution => ended,
             never = self.progress.follow(work.key, progress_file, |line| work.extras.hide_secrets(line)) => never,
         }
     }

@@ -170,7 +170,7 @@ fn going_prices(state: &State) -> Vec<proto::GoingPrice> {
     for job in recent.map(|ended| ended.job).filter(|job| is_public(job)) {
         let Some((bill, outcome)) = job.bill().zip(job.outcome.as_ref()) else { continue };
         let (amounts, times) = runs.entry(job.spec.kind.clone()).or_default();
-        // With redundancy, each line is a whole run of the job.
+        // With redundancy, each line is a whole attempt of the job.
         amounts.extend(if job.redundancy() > 1 {
             bill.lines.first().map(|line| line.amount)
         } else {

@@ -13,7 +13,7 @@
 //! * Transactions and payments on chain: the contract recognizes repeated calls for a job.
 //! * The totals of the [vault](crate::money::vault): the new cluster reads them before it awards or sends anything.
 //!
-//! Runs that were in force when the backup was taken stay in force: the new cluster accepts their results.
+//! Attempts that were in force when the backup was taken stay in force: the new cluster accepts their results.
 //!
 //! Journal entries that a sink had not confirmed keep their numbers and are published again, unless [`Sinks`] says
 //! that they already were.

@@ -32,8 +32,8 @@ pub(crate) const EXTENSIONS: u32 = 3;
 
 /// Adds stricter rules for [stored files](crate::files): shares that count the new file, outputs that waiting children
 /// hold, and the list of outputs that only their workers have. A parent in the archive is known by what the submitting
-/// node found there. It also adds [trusted workers](crate::trust), [checked batches](crate::trust::lots), more runs after a
-/// split vote, and a floor for [reputations](crate::workers::reputation).
+/// node found there. It also adds [trusted workers](crate::trust), [checked batches](crate::trust::lots), more attempts
+/// after a split vote, and a floor for [reputations](crate::workers::reputation).
 pub(crate) const MARKET: u32 = 4;
 
 /// Adds the [`Rule`]s, and [balances](crate::money::ledger).
@@ -69,9 +69,9 @@ pub const NEWEST: u32 = LEVEL_9;
 pub(crate) enum Rule {
     /// The [hourly part](crate::money::hourly) of a bid is charged for the time used.
     HourlyParts,
-    /// Another worker repeats a metered job that has failed early, and the first run is free.
+    /// Another worker repeats a metered job that has failed early, and the first attempt is free.
     RepeatEarlyFailures,
-    /// A run without a report is paid only for its [known time](crate::money::known_time).
+    /// An attempt without a report is paid only for its [known time](crate::money::known_time).
     KnownTime,
     /// Requests to [models](crate::jobs::models) have their [tokens](crate::money::model_tokens) counted, and rate a worker only if another
     /// one answers.
@@ -117,7 +117,8 @@ pub(crate) enum Rule {
     AnyVariable,
     /// A checkpoint of any size may have [parts](crate::files), and a final one counts although its job was cancelled.
     SmallCheckpointParts,
-    /// The time in which a run was disconnected does not make its result late, and an expired lease is told in words.
+    /// The time in which an attempt was disconnected does not make its result late, and an expired lease is told in
+    /// words.
     OutageIsNotLate,
     /// A [binding](crate::money::ledger::Binding) without a `max_price` keeps the one that its client has.
     BindingKeepsPrice,
@@ -130,7 +131,7 @@ pub(crate) enum Rule {
     FilesAgeWhileRunning,
     /// A job type that runs clients' code gets jobs only on a worker with a [sandbox](crate::jobs::sandbox).
     SandboxedCode,
-    /// A disconnected run keeps its part of its client's [limit](crate::market::shares).
+    /// A disconnected attempt keeps its part of its client's [limit](crate::market::shares).
     BreaksKeepLimit,
 }
 

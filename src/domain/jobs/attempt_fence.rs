@@ -15,7 +15,8 @@ pub struct AttemptFence {
 }
 
 impl AttemptFence {
-    /// Raises a job's attempt number to the floor. Called after every change of a job; runs in force keep their number.
+    /// Raises a job's attempt number to the floor. Called after every change of a job; attempts in force keep their
+    /// number.
     pub(crate) fn lift(self, job: &mut Job) {
         if job.submitted_index <= self.index && job.attempt < self.floor && awaits_attempt(job) {
             job.attempt = self.floor;

@@ -11,7 +11,7 @@
 //!
 //! * A parent was accepted before its child, so there are no cycles.
 //! * A parent and its child have the same [`Owner`].
-//! * A child that is not released has no run, and is in no queue.
+//! * A child that is not released has no attempt, and is in no queue.
 
 mod queries;
 

@@ -30,7 +30,7 @@ pub const HTTP_STATUS: &str = "http_status";
 pub const ANSWERED: &str = "the server answered ";
 /// The code of an answer that is not whole.
 pub const BAD_ANSWER: &str = "bad_answer";
-/// The code of a run that has stayed silent for too long.
+/// The code of an attempt that has stayed silent for too long.
 pub const NO_FIRST_TOKEN: &str = "no_first_token";
 
 named_enum! {

@@ -1,5 +1,5 @@
-//! The jobs of `ciro run`: one command in a copy of a client's project. The manual calls them runs. They are not the
-//! [`Run`](crate::jobs::attempt::Run)s of an attempt.
+//! The jobs of `ciro run`: one command in a copy of a client's project. The manual calls them runs. A run has
+//! [attempts](crate::jobs::attempt), as every job has.
 //!
 //! Such a job is an ordinary one with [checkpoints](crate::jobs::checkpoints). Its worker signals it differently, omits some of
 //! its files, and makes a [`last_save`] at every end. Its files stay while they are [`unfetched`].

@@ -102,7 +102,7 @@ pub fn is_gpu_model(model: &str, wanted: &str) -> bool {
 }
 
 impl JobSpec {
-    /// The room that a run takes while its worker holds it.
+    /// The room that an attempt takes while its worker holds it.
     pub fn room_taken(&self) -> Room {
         Room { slots: 1, resources: self.resources().unwrap_or_default() }
     }

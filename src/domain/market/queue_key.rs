@@ -30,7 +30,8 @@ pub(crate) fn priority_key(job: &Job) -> PriorityKey {
     let level = (job.queued_at.0 / AGE_MS).saturating_add(u64::from(10_u8.saturating_sub(job.spec.priority)));
     // Checks go first, because many held results wait for each.
     let level = if job.spec.check_of().is_some() { 0 } else { level };
-    // So does a job whose disconnected run keeps a part of its client's limit, which no other job can use meanwhile.
+    // So does a job whose disconnected attempt keeps a part of its client's limit, which no other job can use
+    // meanwhile.
     let level = if job.attempt_to_replace().is_some() && job.spec.claim().is_some() { 0 } else { level };
     let deadline = job.spec.deadline.unwrap_or(NO_DEADLINE);
     PriorityKey { level, deadline, submitted_index: job.submitted_index, job: job.id }

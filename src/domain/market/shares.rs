@@ -1,12 +1,13 @@
 //! Each client's share of the machines: what its jobs claim, what it holds, and its limit.
 //!
-//! A job's *claim* is the resources that it reserves. A client *holds* the claims of its runs on online workers. The jobs
-//! with a claim are served in a fair [`order`], and an administrator can limit what a client holds.
+//! A job's *claim* is the resources that it reserves. A client *holds* the claims of its attempts on online workers.
+//! The jobs with a claim are served in a fair [`order`], and an administrator can limit what a client holds.
 //!
 //! Invariants
 //!
 //! * No award lets a client's ordinary jobs hold more than its limit. A lowered limit stops no job.
-//! * A run whose worker is offline may return, so it keeps its part of the limit for itself or for its replacement.
+//! * An attempt whose worker is offline may return, so it keeps its part of the limit for itself or for its
+//!   replacement.
 //! * A preemptible job has checkpoints, is resumable, and has no deadline. It does not count towards the limit.
 //! * Only the rules are stored. Holdings and recent use follow from the jobs in memory.
 
@@ -62,14 +63,14 @@ pub enum ShareCommand {
     SetPublic(bool),
 }
 
-/// The claims of one client's runs.
+/// The claims of one client's attempts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
     pub ordinary: Resources,
     pub preemptible: Resources,
-    /// Of ordinary runs whose workers are offline. They count only towards the limit.
+    /// Of ordinary attempts whose workers are offline. They count only towards the limit.
     pub disconnected: Resources,
-    /// The number of preemptible runs whose last save has failed.
+    /// The number of preemptible attempts whose last save has failed.
     pub unsaved: u32,
 }
 
@@ -78,7 +79,7 @@ pub struct Holding {
 pub enum LimitWait {
     /// The job alone is above the limit, which was lowered after its submission.
     TooLarge,
-    /// The client's runs and its earlier waiting jobs use the limit. `behind` is the first of those waiting jobs.
+    /// The client's attempts and its earlier waiting jobs use the limit. `behind` is the first of those waiting jobs.
     Used { behind: Option<crate::JobId> },
     /// The job is preemptible, and may not pass the limit while another such job of its client cannot save.
     Unsaved,
@@ -169,7 +170,7 @@ impl Holding {
 }
 
 impl JobSpec {
-    /// The resources that a run counts for. A job that requires a GPU without reserving it counts as one.
+    /// The resources that an attempt counts for. A job that requires a GPU without reserving it counts as one.
     pub fn claim(&self) -> Option<Resources> {
         if self.requirements.min_gpu_memory_mb == 0 {
             return self.resources();

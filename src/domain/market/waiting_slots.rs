@@ -33,12 +33,12 @@ pub const WAIT_FACTOR: u32 = 3;
 const JOB_MAX_BYTES: u64 = 16 << 10;
 const WORKER_MAX_BYTES: u64 = 1 << 20;
 
-/// The longest run that is short for a worker at this distance, and the most waiting work for each of its slots.
+/// The longest attempt that is short for a worker at this distance, and the most waiting work for each of its slots.
 pub fn short_ms(rtt_us: Option<u32>) -> u32 {
     (rtt_us.unwrap_or(0) / 1_000 * ROUND_TRIPS).clamp(SHORT_MIN_MS, SHORT_MAX_MS)
 }
 
-/// Whether a bid promises a short run.
+/// Whether a bid promises a short attempt.
 pub fn is_short(expected_ms: u32, rtt_us: Option<u32>) -> bool {
     (1..=short_ms(rtt_us)).contains(&expected_ms)
 }

@@ -12,7 +12,7 @@
 //! * The default changes neither a job's fingerprint nor the workers that may bid for it.
 //! * The amount owed never exceeds the bid.
 //! * The time used is recorded once, when the job ends. A job that has it never runs again.
-//! * A metered job has no redundancy, so it has at most one run.
+//! * A metered job has no redundancy, so it has at most one attempt.
 
 use serde::{Deserialize, Serialize};
 
@@ -101,7 +101,7 @@ impl Capabilities {
 }
 
 impl JobSpec {
-    /// Whether the job's newest run is metered, as its client has asked or by default.
+    /// Whether the job's newest attempt is metered, as its client has asked or by default.
     pub fn is_metered(&self) -> bool {
         self.is_always_metered() || self.is_metered_by_award()
     }
@@ -112,7 +112,7 @@ impl JobSpec {
         has_gpu && self.redundancy == 1 && self.model().is_none() && !self.is_always_metered()
     }
 
-    /// Applies the default to the run that is being awarded.
+    /// Applies the default to the attempt that is being awarded.
     pub(crate) fn meter_by_default(&mut self, is_billed_by_time: bool) {
         if !self.may_be_metered() {
             return;

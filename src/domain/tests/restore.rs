@@ -181,7 +181,7 @@ fn a_run_in_the_backup_stays_valid_and_the_next_attempt_is_fenced() {
     assert!(replies[0].is_ok(), "the worker was awarded it: {replies:?}");
     assert!(new.job(job(2)).unwrap().attempt >= 1_000, "the old cluster may have awarded attempt 2");
     assert_eq!(new.job(job(2)).unwrap().history.last().unwrap().attempt, 1, "the history is unchanged");
-    // With redundancy, one run continues; the other begins above the floor.
+    // With redundancy, one attempt continues; the other begins above the floor.
     let next = new.job(job(3)).unwrap().attempt + 1;
     let replies = apply(
         &mut new,

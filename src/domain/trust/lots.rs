@@ -38,7 +38,7 @@ pub const LOT_MAX: u32 = 1_000;
 /// A lot closes when its worker has had no job of the batch for this long, in milliseconds.
 pub const IDLE_MS: u64 = 10_000;
 
-/// A run hangs if it takes this many times as long as the slowest finished one of its lot.
+/// An attempt hangs if it takes this many times as long as the slowest finished one of its lot.
 const HANG_FACTOR: u64 = 4;
 
 /// A cancel or a deadline ends a held job when the checks of its lot have found no worker for this long.
@@ -55,7 +55,7 @@ pub enum LotCommand {
     Close { lot: LotId, seed: Digest },
     /// Fails a waiting job of a batch that is not repeatable.
     StopJob(JobId),
-    /// Takes the hanging runs out of a lot, so that it can close.
+    /// Takes the hanging attempts out of a lot, so that it can close.
     Split(LotId),
     /// Ends the held jobs that are cancelled or past their deadlines, if the lot's checks are [stuck](STUCK_MS).
     Abandon(LotId),
@@ -105,7 +105,7 @@ pub struct Batch {
     pub used: u64,
     /// Whether a trusted worker has won one of the jobs. That shows that `max_price` can pay for checks.
     pub has_trusted_award: bool,
-    /// Two trusted runs of one job gave different outputs.
+    /// Two trusted attempts of one job gave different outputs.
     pub is_stopped: bool,
     pub(crate) lots: u32,
     /// For each stranger, the lot that takes its next job.

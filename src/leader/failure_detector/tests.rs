@@ -104,7 +104,7 @@ fn a_worker_that_says_for_long_that_its_memory_is_full_is_unfit_until_it_says_ot
     assert_eq!(back, Need::Tell(Liveness::Unhealthy), "it comes back as it is");
 }
 
-/// Otherwise a run on a worker that is cut off would be given up for a worker that never takes it.
+/// Otherwise an attempt on a worker that is cut off would be given up for a worker that never takes it.
 #[test]
 fn a_worker_before_the_floor_is_unhealthy_until_it_is_upgraded() {
     let mut detector = DetectorHarness::new();

@@ -34,8 +34,8 @@ use crate::leases::millis;
 /// Size limit of one announcement: gossip takes 64 KiB.
 const ANNOUNCEMENT_BYTES: usize = 56 * 1024;
 
-/// Longest first lease of an award, so that a job is soon free again if its worker never acknowledges it. A run that
-/// lasts gets the full lease when it is renewed.
+/// Longest first lease of an award, so that a job is soon free again if its worker never acknowledges it. An attempt
+/// that lasts gets the full lease when it is renewed.
 const FIRST_LEASE: Duration = Duration::from_secs(15);
 
 pub(crate) struct Auctioneer {

@@ -46,9 +46,9 @@ pub(super) fn keep_last_attempt(bids: &mut JobBids<'_>, group: &Group, at: Times
     }
 }
 
-/// Keeps only the best trusted bid, because only its run shows whether strangers bill too much. Without trusted workers
-/// it keeps that of another owner than the cheapest. Returns that worker. Beside a free bid it waits until a stranger
-/// has billed.
+/// Keeps only the best trusted bid, because only its attempt shows whether strangers bill too much. Without trusted
+/// workers it keeps that of another owner than the cheapest. Returns that worker. Beside a free bid it waits until a
+/// stranger has billed.
 pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group, round: &Round, is_billed: bool) -> Option<WorkerId> {
     let job = bids.job;
     let is_comparable = job.attempt == 0 && job.redundancy() == 1 && job.spec.check().is_none();

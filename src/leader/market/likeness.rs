@@ -27,7 +27,8 @@ pub(super) struct Likeness {
     pub program: Key,
     /// Those, the shared files, and the first tag unless the job is a request. Such jobs take about the same time.
     pub batch: Key,
-    /// The program, and the shared files that a worker's first run takes long for: the large ones, or all of a kept process.
+    /// The program, and the shared files that a worker's first attempt takes long for: the large ones, or all of a kept
+    /// process.
     pub setup: Key,
     /// The model of a request, for all clients. A client that chooses its workers could spoil a rival's figure.
     pub model: Option<Key>,

@@ -214,7 +214,7 @@ impl Classes {
     }
 }
 
-/// Whether one of the workers has no run of the job.
+/// Whether one of the workers has no attempt of the job.
 fn has_uninvolved(job: &Job, free_workers: &BTreeMap<WorkerId, FreeWorker>) -> bool {
     job.spec.redundancy <= 1 || free_workers.keys().any(|worker| !job.has_worker(*worker))
 }

@@ -54,7 +54,7 @@ pub(super) fn is_queue_long(state: &State) -> bool {
     state.open_count() as u64 >= held
 }
 
-/// Whether the winner has promised no short run.
+/// Whether the winner has promised no short attempt.
 pub(super) fn is_long(win: &Win) -> bool {
     !win.evidence.offers.first().is_some_and(|won| is_short(won.terms.expected_ms, won.terms.rtt_us))
 }

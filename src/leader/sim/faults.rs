@@ -62,7 +62,7 @@ pub(super) struct Faults {
     pub away: u32,
     /// Longest delay until followers apply a record, in milliseconds.
     pub lag: u64,
-    /// Runs that fail, and wrong results.
+    /// Attempts that fail, and wrong results.
     pub failure: u32,
     pub wrong: u32,
 }

@@ -45,7 +45,7 @@ pub(super) struct Bidder<'a> {
     pub expected_ms: u32,
 }
 
-/// The run that a report is about.
+/// The attempt that a report is about.
 #[derive(Clone, Copy)]
 pub(super) struct Reported {
     pub job: JobId,

@@ -207,7 +207,8 @@ fn a_market_that_gives_more_than_there_is_room_for_is_found() {
     found(Defect::Overcommitted, 0..20, "it has room for");
 }
 
-/// Other rules end most of these runs too, so few seeds reveal the defect. The search starts at the first that does.
+/// Other rules end most of these attempts too, so few seeds reveal the defect. The search starts at the first that
+/// does.
 #[test]
 fn leases_that_never_end_are_found() {
     found(Defect::LeasesForgotten, 735..2_000, "not everything has come to its end");

@@ -192,7 +192,7 @@ fn audit(decisions: &[Decision], rooms: &BTreeMap<WorkerId, u32>) {
     }
 }
 
-// ---------------------------------------------------------------- workers and their runs
+// ---------------------------------------------------------------- workers and their attempts
 
 /// A request to a worker, and the attempts that it is about.
 pub(crate) struct WorkerRequest {

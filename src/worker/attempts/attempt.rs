@@ -256,7 +256,7 @@ impl AttemptRunner {
     ) -> (AttemptResult, Option<Box<Ended>>) {
         let (mut saving, needless) = (work.clone(), CancellationToken::new());
         let backlog = self.checkpoints.prepare(&mut saving, began, self.executor.outputs_max(&work.kind));
-        let run = async {
+        let execution = async {
             let work = saving;
             let ended = self.executor.run(&work, stop).await;
             let destination = work.extras.checkpoints_to.as_ref();
@@ -272,7 +272,7 @@ impl AttemptRunner {
             (ended, last_save.map(Box::new))
         };
         let store = self.checkpoints.store_all(work, backlog);
-        tokio::join!(run, needless.run_until_cancelled(store)).0
+        tokio::join!(execution, needless.run_until_cancelled(store)).0
     }
 
     /// The owner may have begun to use a GPU during the last job, or during the downloads.

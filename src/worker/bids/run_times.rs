@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The weight of a new run is one in this many.
+/// The weight of a new attempt is one in this many.
 const MEAN_ATTEMPTS: u32 = 8;
 const DEVIATION_ATTEMPTS: u32 = 16;
 
@@ -19,7 +19,7 @@ pub(crate) struct RunTimes {
 }
 
 struct RunTime {
-    runs: u32,
+    attempts: u32,
     mean: Duration,
     deviation: Duration,
 }
@@ -27,8 +27,8 @@ struct RunTime {
 impl RunTimes {
     pub fn record(&mut self, kind: String, took: Duration) {
         let time =
-            self.by_type.entry(kind.clone()).or_insert(RunTime { runs: 0, mean: took, deviation: Duration::ZERO });
-        time.runs = time.runs.saturating_add(1);
+            self.by_type.entry(kind.clone()).or_insert(RunTime { attempts: 0, mean: took, deviation: Duration::ZERO });
+        time.attempts = time.attempts.saturating_add(1);
         time.deviation = (time.deviation * (DEVIATION_ATTEMPTS - 1) + time.mean.abs_diff(took)) / DEVIATION_ATTEMPTS;
         time.mean = (time.mean * (MEAN_ATTEMPTS - 1) + took) / MEAN_ATTEMPTS;
         self.expected_ms.insert(kind, u32::try_from(time.mean.as_millis()).unwrap_or(u32::MAX).max(1));
@@ -41,7 +41,7 @@ impl RunTimes {
     pub fn is_short(&self, kind: &str, limit: Duration) -> bool {
         self.by_type
             .get(kind)
-            .is_some_and(|time| time.runs >= ATTEMPTS_MIN && time.mean + time.deviation * DEVIATIONS <= limit)
+            .is_some_and(|time| time.attempts >= ATTEMPTS_MIN && time.mean + time.deviation * DEVIATIONS <= limit)
     }
 }
 
@@ -60,12 +60,12 @@ mod tests {
     #[test]
     fn a_run_of_microseconds_is_known_at_once_and_short_after_sixteen() {
         assert_eq!(after([300]).expected_ms()["a"], 1);
-        assert_eq!([15, 16].map(|runs| after(vec![300; runs]).is_short("a", LIMIT)), [false, true]);
+        assert_eq!([15, 16].map(|attempts| after(vec![300; attempts]).is_short("a", LIMIT)), [false, true]);
     }
 
     #[test]
     fn a_type_that_is_sometimes_long_is_not_short() {
-        let times = after((0..1_000).map(|run| if run % 50 == 0 { 10_000_000 } else { 1_000 }));
+        let times = after((0..1_000).map(|it| if it % 50 == 0 { 10_000_000 } else { 1_000 }));
         assert!(times.expected_ms()["a"] < 100 && !times.is_short("a", LIMIT));
     }
 }

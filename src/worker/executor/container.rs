@@ -98,7 +98,7 @@ struct Attached {
 }
 
 /// One attempt and its container.
-struct Run<'a> {
+struct ContainerAttempt<'a> {
     job_type: &'a ContainerType,
     container: &'a Container,
     work: &'a Attempt,
@@ -150,26 +150,26 @@ pub(super) async fn run(
     progress: &ProgressBoard,
     stop: oneshot::Receiver<Cause>,
 ) -> AttemptResult {
-    let run = match Run::new(job_type, work, sink, place) {
-        Ok(run) => run,
+    let attempt = match ContainerAttempt::new(job_type, work, sink, place) {
+        Ok(attempt) => attempt,
         Err(failure) => return AttemptResult::Failed(failure),
     };
     let mut stopped = pin!(asked_to_stop(stop));
     let prepared = tokio::select! {
-        prepared = async { tokio::try_join!(run.image(progress), run.lay_out()) } => prepared,
+        prepared = async { tokio::try_join!(attempt.image(progress), attempt.lay_out()) } => prepared,
         cause = &mut stopped => return AttemptResult::stopped(cause),
     };
     let ended = match prepared {
-        Ok((image, ())) => match run.make_writable(&image, stopped.as_mut()).await {
-            Ok(writable) => run.create_and_run(&image, &writable, stopped).await,
+        Ok((image, ())) => match attempt.make_writable(&image, stopped.as_mut()).await {
+            Ok(writable) => attempt.create_and_run(&image, &writable, stopped).await,
             Err(end) => end,
         },
         Err(failure) => Ending::Failed(failure),
     };
-    run.result_of(ended).await
+    attempt.result_of(ended).await
 }
 
-impl<'a> Run<'a> {
+impl<'a> ContainerAttempt<'a> {
     fn new(
         job_type: &'a ContainerType,
         work: &'a Attempt,
@@ -270,7 +270,7 @@ impl<'a> Run<'a> {
         };
         let copy = &ssh::copy_for(self.work, engine).await;
         let door = ssh::Door { engine, info: &self.ready.info, name: &self.name, work: self.work, image, copy };
-        let run = async {
+        let execution = async {
             let mut usage = Usage::before_start(&engine.settings, written(self.place)).await;
             usage.container_id = self.create(image, writable, usage.max_disk_bytes, copy.as_deref().ok()).await?;
             let attached = attached.insert(self.start().map_err(|error| start_failure(error.to_string()))?);
@@ -303,7 +303,7 @@ impl<'a> Run<'a> {
             }
             Ok(end)
         };
-        let end = run.await.unwrap_or_else(Ending::Failed);
+        let end = execution.await.unwrap_or_else(Ending::Failed);
         match &mut attached {
             Some(attached) => attached.draining(self.work, engine.remove(&self.name)).await,
             None => engine.remove(&self.name).await,
@@ -455,31 +455,31 @@ fn of_workspace(error: io::Error) -> Failure {
 
 impl Attached {
     /// Writes the input and reads the outputs, until the container has exited.
-    async fn until_exit(&mut self, run: &Run<'_>) -> Ending {
-        let (log, state) = (&run.work.log, &PipeState::default());
+    async fn until_exit(&mut self, attempt: &ContainerAttempt<'_>) -> Ending {
+        let (log, state) = (&attempt.work.log, &PipeState::default());
         let stdout = Watched { source: &mut self.stdout, state, log, stream: Stream::Stdout };
         let stderr = Watched { source: &mut self.stderr, state: &PipeState::default(), log, stream: Stream::Stderr };
         let stdin = self.child.stdin.take();
         let result = async {
-            if run.container.outputs {
+            if attempt.container.outputs {
                 pipes::drain(stdout).await;
                 return Ok(None);
             }
-            match run.sink.take(stdout).await {
+            match attempt.sink.take(stdout).await {
                 taken @ (Taken::Small(_) | Taken::Large(_)) => Ok(Some(taken)),
                 refused => Err(Ending::OutputRefused(refused)),
             }
         };
         let exit = async {
             let (status, (), ()) =
-                tokio::join!(self.child.wait(), pipes::drain(stderr), pipes::feed(stdin, &run.work.input));
+                tokio::join!(self.child.wait(), pipes::drain(stderr), pipes::feed(stdin, &attempt.work.input));
             self.spool.iter().for_each(Spool::end);
 
             status.map_err(|error| Ending::Failed(Failure::of_worker("wait", error.to_string())))
         };
         let end =
             tokio::try_join!(result, exit).map_or_else(|end| end, |(taken, status)| Ending::Exited(status, taken));
-        let exit_ms = async { run.job_type.engine.state(&run.name).await?.finished_ms() };
+        let exit_ms = async { attempt.job_type.engine.state(&attempt.name).await?.finished_ms() };
         match (&end, &self.spool) {
             (Ending::Exited(status, _), Some(spool))
                 if status.success() && !spool.is_whole(state.bytes(), exit_ms).await =>

@@ -35,7 +35,7 @@ use crate::programs::rlimits;
 /// Exit code of a process that SIGKILL ended.
 pub(super) const KILLED: i32 = 137;
 
-/// How a run ended.
+/// How a command ended.
 enum Ending {
     /// The command exited with 0, and the result is complete. `None`: it is in the output file.
     Succeeded(Option<Taken>),
@@ -89,7 +89,7 @@ pub(super) async fn run(
     };
     work.extras.meter.follow(work, Subject::Command(running.processes.clone().into()), &place.outputs().0);
     let (mut processes, note) = (running.processes.clone(), GroupNote::new(running.pid, place));
-    let run = async {
+    let execution = async {
         tokio::select! {
             end = running.until_output_ends(program, work, sink, place) => end,
             () = late => Ending::TimedOut,
@@ -97,7 +97,7 @@ pub(super) async fn run(
             never = note.write_later() => never,
         }
     };
-    let end = saver.during(&mut processes, run).await;
+    let end = saver.during(&mut processes, execution).await;
     // The worker cannot write a small file of its own on a full disk.
     let is_disk_broken = matches!(end, Ending::Failed(_)) && !note.write().await;
     end_and_save(running, saver, &end, program, work, sink).await;

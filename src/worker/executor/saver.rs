@@ -134,8 +134,8 @@ impl<'a> Saver<'a> {
     }
 
     /// Saves at the job's interval until `run` ends. After that, nobody enters the job.
-    pub async fn during<T>(&mut self, job: &mut impl Pausable, run: impl Future<Output = T>) -> T {
-        let (run, entrance) = (pin!(run), self.work.extras.entrance.as_deref());
+    pub async fn during<T>(&mut self, job: &mut impl Pausable, execution: impl Future<Output = T>) -> T {
+        let (execution, entrance) = (pin!(execution), self.work.extras.entrance.as_deref());
         let requested = self.work.extras.requested_save.as_deref();
         requested.inspect(|requested| requested.set_running(true));
         let (place, stage) = (self.place, Arc::clone(&self.stage));
@@ -146,10 +146,10 @@ impl<'a> Saver<'a> {
         let mut job = Guarded::new(job, entrance);
         let Err(end) = match self.work.extras.save_every.zip(self.work.extras.checkpoints_to.as_ref()) {
             Some((every, to)) => tokio::select! {
-                end = self.save_until_end(&mut job, every, run) => end,
+                end = self.save_until_end(&mut job, every, execution) => end,
                 never = to.room.on_shortage(release) => never,
             },
-            None => Err(run.await),
+            None => Err(execution.await),
         };
         drop(job);
         requested.inspect(|requested| requested.set_running(false));
@@ -161,7 +161,7 @@ impl<'a> Saver<'a> {
         &mut self,
         job: &mut impl Pausable,
         every: Duration,
-        mut run: Pin<&mut impl Future<Output = T>>,
+        mut execution: Pin<&mut impl Future<Output = T>>,
     ) -> Result<!, T> {
         let began = clock::instant();
         // Early looks show which files stay open, and which of those only grow. Later, each save is such a look.
@@ -169,16 +169,16 @@ impl<'a> Saver<'a> {
         let mut save_at = began + every;
         loop {
             let due = looks.peek().copied().unwrap_or(save_at);
-            let is_requested = unless_ended(run.as_mut(), self.until_due(due)).await?;
+            let is_requested = unless_ended(execution.as_mut(), self.until_due(due)).await?;
             if is_requested {
-                if self.save_as_requested(job, every, run.as_mut()).await? {
+                if self.save_as_requested(job, every, execution.as_mut()).await? {
                     save_at = clock::instant() + every;
                 }
             } else if looks.next().is_some() {
-                drop(self.pause_when_quiet(job, every / 10, run.as_mut()).await?);
+                drop(self.pause_when_quiet(job, every / 10, execution.as_mut()).await?);
                 job.resume().await;
             } else {
-                let saved = self.save_running(job, every / 10, Occasion::Usual, run.as_mut()).await?;
+                let saved = self.save_running(job, every / 10, Occasion::Usual, execution.as_mut()).await?;
                 self.report(saved).await;
                 save_at = clock::instant() + every;
             }
@@ -204,11 +204,11 @@ impl<'a> Saver<'a> {
         &mut self,
         job: &mut impl Pausable,
         every: Duration,
-        mut run: Pin<&mut impl Future<Output = T>>,
+        mut execution: Pin<&mut impl Future<Output = T>>,
     ) -> Result<bool, T> {
         let wait = (every / 10).min(LAST_WAIT_MAX);
-        let outcome = match self.save_running(job, wait, Occasion::Requested, run.as_mut()).await? {
-            Ok(()) => unless_ended(run, self.until_copied()).await?,
+        let outcome = match self.save_running(job, wait, Occasion::Requested, execution.as_mut()).await? {
+            Ok(()) => unless_ended(execution, self.until_copied()).await?,
             // A report to the cluster would use one of the attempt's saves.
             Err(why) => {
                 self.work.tell(&format!("a checkpoint was not stored: {why}"));
@@ -227,16 +227,16 @@ impl<'a> Saver<'a> {
         job: &mut impl Pausable,
         wait: Duration,
         occasion: Occasion,
-        mut run: Pin<&mut impl Future<Output = T>>,
+        mut execution: Pin<&mut impl Future<Output = T>>,
     ) -> Result<Result<(), String>, T> {
-        let saved = match self.pause_when_quiet(job, wait, run.as_mut()).await? {
+        let saved = match self.pause_when_quiet(job, wait, execution.as_mut()).await? {
             Ok(_) if self.has_command_ended => Ok(()),
             Ok(listing) => self.save(listing, occasion).await,
             Err(why) => Err(why),
         };
         job.resume().await;
         if saved.is_err()
-            && let Ok(end) = timeout(END_NOTICED, run).await
+            && let Ok(end) = timeout(END_NOTICED, execution).await
         {
             return Err(end);
         }
@@ -324,13 +324,13 @@ impl<'a> Saver<'a> {
         &mut self,
         job: &mut impl Pausable,
         wait: Duration,
-        mut run: Pin<&mut impl Future<Output = T>>,
+        mut execution: Pin<&mut impl Future<Output = T>>,
     ) -> Result<Result<Listing, String>, T> {
         let mut listing = self.look(job).await;
         let give_up = clock::instant() + wait;
         while listing.as_ref().is_ok_and(|it| !it.unfinished.is_empty()) && clock::instant() < give_up {
             job.resume().await;
-            unless_ended(run.as_mut(), sleep(wait / LOOKS)).await?;
+            unless_ended(execution.as_mut(), sleep(wait / LOOKS)).await?;
             listing = self.look(job).await;
         }
         Ok(listing)
@@ -434,12 +434,12 @@ impl<'a> Saver<'a> {
 
 /// The error is the end of the run.
 async fn unless_ended<T, Done>(
-    run: Pin<&mut impl Future<Output = T>>,
+    execution: Pin<&mut impl Future<Output = T>>,
     step: impl Future<Output = Done>,
 ) -> Result<Done, T> {
     tokio::select! {
         biased;
-        end = run => Err(end),
+        end = execution => Err(end),
         done = step => Ok(done),
     }
 }

@@ -100,7 +100,13 @@ impl JobLogs {
 
     /// Writes `log` to its files while `run` lasts. [`Self::end`] must follow. `is_result` says whether standard output
     /// is the job's output.
-    pub async fn record<T>(&self, key: Key, log: &Arc<AttemptLog>, is_result: bool, run: impl Future<Output = T>) -> T {
+    pub async fn record<T>(
+        &self,
+        key: Key,
+        log: &Arc<AttemptLog>,
+        is_result: bool,
+        execution: impl Future<Output = T>,
+    ) -> T {
         log.is_result.get_or_init(|| is_result);
         let replaced = {
             let mut index = self.index.lock();
@@ -120,7 +126,7 @@ impl JobLogs {
             }
         };
         tokio::select! {
-            ended = run => ended,
+            ended = execution => ended,
             never = write => never,
         }
     }

@@ -1,11 +1,11 @@
 //! Which of a client's waiting ordinary jobs its limit admits to the market.
 //!
-//! The jobs are admitted in their client's order, as long as they fit into the limit beside its runs. An admitted job keeps
-//! its part of the limit while it waits for a worker or a retry, so later jobs cannot starve it. Behind the first job that does not
-//! fit, no job that needs the same resource is admitted.
+//! The jobs are admitted in their client's order, as long as they fit into the limit beside its attempts. An admitted
+//! job keeps its part of the limit while it waits for a worker or a retry, so later jobs cannot starve it. Behind the
+//! first job that does not fit, no job that needs the same resource is admitted.
 //!
-//! A job that is above the limit by itself, or that no online worker could run, holds up no other. But a disconnected run
-//! keeps its part of the limit, and only the job's own next run may take that part.
+//! A job that is above the limit by itself, or that no online worker could run, holds up no other. But a disconnected
+//! attempt keeps its part of the limit, and only the job's own next attempt may take that part.
 
 use std::collections::{BTreeMap, BTreeSet};
 

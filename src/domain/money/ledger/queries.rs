@@ -92,8 +92,8 @@ impl State {
         (shortage.needed > self.spendable(client)).then(|| (shortage, self.balance(client)))
     }
 
-    /// As [`Self::shortage`]. Before any award was tried, a run also has one if no worker's hourly prices are within its
-    /// client's whole balance.
+    /// As [`Self::shortage`]. Before any award was tried, an attempt also has one if no worker's hourly prices are
+    /// within its client's whole balance.
     pub fn expected_shortage(&self, job: &Job) -> Option<(Price, Balance)> {
         if let Some((shortage, balance)) = self.shortage(job) {
             return Some((shortage.needed, balance));

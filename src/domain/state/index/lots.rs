@@ -1,4 +1,4 @@
-//! The index of checked jobs: the jobs of each batch, and the runs and held results of each lot.
+//! The index of checked jobs: the jobs of each batch, and the attempts and held results of each lot.
 
 use crate::basics::cow_map::{Map, Set};
 use crate::basics::ids::JobId;
@@ -9,7 +9,7 @@ use crate::trust::lots::{BatchId, LotId};
 pub(crate) struct LotIndex {
     batches: Set<(BatchId, JobId)>,
     pub held: Set<(LotId, JobId)>,
-    /// Number of runs without a result.
+    /// Number of attempts without a result.
     pub running: Map<LotId, usize>,
     /// Bytes of held inline outputs, for each lot and in all.
     pub bytes_of: Map<LotId, usize>,

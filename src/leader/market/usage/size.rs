@@ -24,7 +24,7 @@ pub(super) struct Batch {
     pub at: Timestamp,
 }
 
-/// The size by one worker's runs.
+/// The size by one worker's attempts.
 pub(super) struct Vote {
     pub worker: WorkerId,
     /// Whether the worker is trusted, and whether it is warm. Only the highest rank counts.

@@ -40,7 +40,8 @@ fn a_batch_runs_as_far_as_the_money_goes_and_continues_after_a_credit() {
     let balance = cluster.balance();
     assert!((10..=12).contains(&cluster.count(JobState::Completed)), "{balance:?}");
     assert!(balance.reserved.0 == 0 && balance.available.0 < BID, "{balance:?}");
-    let waiting = cluster.jobs.iter().map(|id| cluster.rounds.state.job(*id).unwrap()).filter(|job| job.needs_attempt());
+    let waiting =
+        cluster.jobs.iter().map(|id| cluster.rounds.state.job(*id).unwrap()).filter(|job| job.needs_attempt());
     assert!(waiting.map(|job| cluster.rounds.state.shortage(job)).all(|it| it.unwrap().0.needed.0 == BID));
 
     cluster.credit(10 * BID);

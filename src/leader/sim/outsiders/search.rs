@@ -22,7 +22,7 @@ const JOBS: u32 = 200;
 const KEYS_MAX: usize = 20;
 const SLOTS_MAX: f64 = 16.0;
 
-/// A tight timeout is this many usual runs, and the `max_tokens` of such a client this many usual answers.
+/// A tight timeout is this many usual attempts, and the `max_tokens` of such a client this many usual answers.
 const TIGHT: u8 = 10;
 
 /// What a search does not draw.

@@ -21,7 +21,7 @@ fn alone() -> Figures {
     Cluster::new(seed(), true).run(plain)
 }
 
-/// Whether `value` is at most this many percent of `base`. The times of jobs differ a little between runs.
+/// Whether `value` is at most this many percent of `base`. The times of jobs differ a little between attempts.
 fn is_within(value: u128, percent: u128, base: u128) -> bool {
     value * 100 <= base * (percent + 2)
 }
@@ -146,11 +146,11 @@ fn outsiders_cost_little_with_any_keys() {
                 (false, ..) => (105, 105),
                 (true, 1, true) => (155, 155),
                 (true, 1, false) => (155, 105),
-                // Without trusted workers, the record of one of the keys may have faded enough for another run.
+                // Without trusted workers, the record of one of the keys may have faded enough for another attempt.
                 (true, ..) => (370, if trusts_the_honest { 105 } else { 130 }),
             };
             assert!(batches.iter().all(|(bill, _)| *bill <= most) && batches[3].0 <= most_at_last);
-            // One run of the outsider, in percent of a batch of 34 s.
+            // One attempt of the outsider, in percent of a batch of 34 s.
             assert!(batches.iter().all(|(_, time)| *time <= 120 + conduct.time_percent * 2 / 34));
         }
     }

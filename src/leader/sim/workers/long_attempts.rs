@@ -1,4 +1,4 @@
-//! Workers of this build whose runs take minutes, and cost 1 for each millisecond.
+//! Workers of this build whose attempts take minutes, and cost 1 for each millisecond.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -15,14 +15,14 @@ use crate::sim_duties::Key;
 
 pub(in crate::sim) struct LongAttempts {
     run_ms: RangeInclusive<u64>,
-    /// The true time of each run that the worker has begun.
+    /// The true time of each attempt that the worker has begun.
     pub started: BTreeMap<Key, u64>,
     /// Whether it reports the longest possible time.
     pub overstates: bool,
 }
 
 impl LongAttempts {
-    /// Returns the time of the run.
+    /// Returns the time of the attempt.
     pub(super) fn start(&mut self, key: Key, rng: &mut StdRng) -> u64 {
         *self.started.entry(key).or_insert(rng.random_range(self.run_ms.clone()))
     }

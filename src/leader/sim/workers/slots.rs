@@ -13,7 +13,7 @@ use super::super::world::{World, note};
 use super::SimWorker;
 use crate::sim_duties::Key;
 
-/// The type whose runs are short in seeds with waiting slots, but for one in five.
+/// The type whose attempts are short in seeds with waiting slots, but for one in five.
 const SHORT_TYPE: &str = "sha256";
 const SHORT_RUN_MS: u32 = 25;
 const WAITING_SLOTS: u32 = 6;

@@ -11,7 +11,7 @@ use tokio::process::Child;
 use super::engine::start_failure;
 pub(in crate::executor) use super::images::Image;
 use super::usage::Usage;
-use super::{ContainerType, Run, Ending, out_of_memory, written};
+use super::{ContainerAttempt, ContainerType, Ending, out_of_memory, written};
 use crate::attempts::running_attempts::Cause;
 use crate::executor::output::Sink;
 use crate::executor::progress::ProgressBoard;
@@ -38,10 +38,10 @@ pub(in crate::executor) async fn image(
     place: &AttemptDir,
     progress: &ProgressBoard,
 ) -> Result<Image, Failure> {
-    let run = Run::new(job_type, work, sink, place)?;
-    match run.image(progress).await {
+    let attempt = ContainerAttempt::new(job_type, work, sink, place)?;
+    match attempt.image(progress).await {
         Ok(image) => Ok(image),
-        Err(failure) => Err(run.unless_engine_is_down(failure).await),
+        Err(failure) => Err(attempt.unless_engine_is_down(failure).await),
     }
 }
 
@@ -55,26 +55,26 @@ impl Live {
         place: &AttemptDir,
         mut stopped: Pin<&mut impl Future<Output = Cause>>,
     ) -> Result<(Child, Self), AttemptResult> {
-        let run = Run::new(job_type, first, sink, place).map_err(AttemptResult::Failed)?;
-        process::unless_stopped(run.lay_out(), stopped.as_mut()).await?;
-        let writable = match run.make_writable(&image, stopped).await {
+        let attempt = ContainerAttempt::new(job_type, first, sink, place).map_err(AttemptResult::Failed)?;
+        process::unless_stopped(attempt.lay_out(), stopped.as_mut()).await?;
+        let writable = match attempt.make_writable(&image, stopped).await {
             Ok(writable) => writable,
-            Err(end) => return Err(run.result_of(end).await),
+            Err(end) => return Err(attempt.result_of(end).await),
         };
         let (engine, killed_before) = (&job_type.engine, cgroup::killed_on_machine());
         let mut usage = Usage::before_start(&engine.settings, written(place)).await;
         let start = async {
-            usage.container_id = run.create(&image, &writable, usage.max_disk_bytes, None).await?;
-            run.start_command().stdin(Stdio::piped()).spawn().map_err(|error| start_failure(error.to_string()))
+            usage.container_id = attempt.create(&image, &writable, usage.max_disk_bytes, None).await?;
+            attempt.start_command().stdin(Stdio::piped()).spawn().map_err(|error| start_failure(error.to_string()))
         };
         match start.await {
             Ok(child) => {
-                let (job_type, name) = (job_type.clone(), run.name);
+                let (job_type, name) = (job_type.clone(), attempt.name);
                 Ok((child, Self { job_type, name, usage, killed_before, cpu_group: None, _image: image }))
             }
             Err(failure) => {
-                engine.remove(&run.name).await;
-                Err(run.result_of(Ending::Failed(failure)).await)
+                engine.remove(&attempt.name).await;
+                Err(attempt.result_of(Ending::Failed(failure)).await)
             }
         }
     }
@@ -101,12 +101,12 @@ impl Live {
 
     /// The cause of an exit without success.
     pub async fn why(&self, status: ExitStatus, work: &Attempt, sink: Sink<'_>, place: &AttemptDir) -> Failure {
-        let run = match Run::new(&self.job_type, work, sink, place) {
-            Ok(run) => Run { name: self.name.clone(), ..run },
+        let attempt = match ContainerAttempt::new(&self.job_type, work, sink, place) {
+            Ok(attempt) => ContainerAttempt { name: self.name.clone(), ..attempt },
             Err(failure) => return failure,
         };
-        let failure = run.why(status, self.usage.clone(), self.killed_before).await;
-        run.unless_engine_is_down(failure).await
+        let failure = attempt.why(status, self.usage.clone(), self.killed_before).await;
+        attempt.unless_engine_is_down(failure).await
     }
 
     /// For a job that has failed in a container that lives on, because the kernel has killed only a child.

@@ -191,7 +191,7 @@ impl Kept {
             is_fed.store(mark.write_job(stdin, work).await.is_ok(), Ordering::Relaxed);
             pending().await
         };
-        let run = async {
+        let execution = async {
             let prints = async { Ok(mark.copy_prints(stderr, &work.log).await) };
             let answer = tokio::select! {
                 answer = async { tokio::try_join!(mark.read_answer(stdout, sink, &has_begun), prints) } => answer,
@@ -213,7 +213,7 @@ impl Kept {
             Ok(failure) = exceeded => End::Failed(failure),
             cause = stopped => End::Stopped(cause),
             () = sleep(work.timeout) => End::TimedOut,
-            end = run => end,
+            end = execution => end,
         };
         self.last_job = began.elapsed();
         (end, has_begun.into_inner())
