@@ -3,7 +3,7 @@
 //! An award is shown with everything that is needed to repeat the comparison. `ciro-coordinator job verify-award` does
 //! that from these fields.
 
-use ciro_domain::jobs::attempt::Run;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::market::auction::{Evidence, ScoredBid};
 use ciro_domain::market::bid_proof::Proof;
 use ciro_domain::market::ranking::{RankedBid, Ranking, units};
@@ -155,17 +155,17 @@ pub struct ProofBody {
 }
 
 impl AwardBody {
-    pub fn of(job: &Job, run: &Run) -> Self {
-        let ranking = run.award.opened_evidence().and_then(|evidence| evidence.ranking);
-        let hourly_part = job.hourly_part(run).map(|part| part.amount);
-        Self { ranking: ranking.as_ref().map(RankingBody::of), ..Self::with_hourly_part(run, hourly_part) }
+    pub fn of(job: &Job, attempt: &Attempt) -> Self {
+        let ranking = attempt.award.opened_evidence().and_then(|evidence| evidence.ranking);
+        let hourly_part = job.hourly_part(attempt).map(|part| part.amount);
+        Self { ranking: ranking.as_ref().map(RankingBody::of), ..Self::with_hourly_part(attempt, hourly_part) }
     }
 
     /// For receipts, which name an hourly part only if the bill depends on it.
-    pub fn with_hourly_part(run: &Run, hourly_part: Option<Price>) -> Self {
-        let award = &run.award;
+    pub fn with_hourly_part(attempt: &Attempt, hourly_part: Option<Price>) -> Self {
+        let award = &attempt.award;
         Self {
-            attempt: run.attempt,
+            attempt: attempt.number,
             worker_id: award.worker.to_string(),
             price: award.price.to_string(),
             hourly_part: hourly_part.map(|part| part.to_string()),

@@ -1,7 +1,7 @@
 //! The parts of a job's bill besides its total: the share of each worker, its tokens, its rounding, and time that was paid
 //! but not used.
 
-use ciro_domain::jobs::attempt::Run;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::money::bill::{Basis, Line};
 use ciro_domain::{Job, JobSpec, JobState, Price, State, WorkerId};
 use serde::{Deserialize, Serialize};
@@ -50,9 +50,9 @@ pub struct ExposureBody {
 impl ExposureBody {
     /// `None` unless a stranger has billed the job by time.
     pub fn of(job: &Job) -> Option<Self> {
-        let run = job.bill().filter(|bill| bill.used_ms().is_some())?.main_attempt?;
-        let is_exposed = !job.was_trusted(run.attempt) && run.award.price.0 > 0;
-        is_exposed.then(|| Self { price: run.award.price.to_string(), timeout_secs: job.spec.timeout_secs })
+        let attempt = job.bill().filter(|bill| bill.used_ms().is_some())?.main_attempt?;
+        let is_exposed = !job.was_trusted(attempt.number) && attempt.award.price.0 > 0;
+        is_exposed.then(|| Self { price: attempt.award.price.to_string(), timeout_secs: job.spec.timeout_secs })
     }
 }
 
@@ -81,8 +81,9 @@ impl TokensBody {
         self.input_price.is_some()
     }
 
-    pub fn of(job: &Job, run: &Run) -> Option<Self> {
-        let (used, limits, prices) = (job.tokens_used(run)?, job.spec.token_limits(), job.token_prices(run.attempt));
+    pub fn of(job: &Job, attempt: &Attempt) -> Option<Self> {
+        let (used, limits, prices) =
+            (job.tokens_used(attempt)?, job.spec.token_limits(), job.token_prices(attempt.number));
         Some(Self {
             input: used.input,
             output: used.output,
@@ -96,8 +97,8 @@ impl TokensBody {
 
 /// The hourly parts of the bids that [`Job::price`] adds up. `None` if no bid has one.
 pub fn hourly_part(job: &Job) -> Option<Price> {
-    let runs = job.runs.iter().filter(|run| job.state != JobState::Completed || job.counts(run));
-    let sum: Price = runs.filter_map(|run| job.hourly_part(run)).map(|part| part.amount).sum();
+    let attempts = job.attempts.iter().filter(|it| job.state != JobState::Completed || job.counts(it));
+    let sum: Price = attempts.filter_map(|it| job.hourly_part(it)).map(|part| part.amount).sum();
     (sum.0 > 0).then_some(sum)
 }
 
@@ -119,8 +120,8 @@ pub fn rounding(state: &State, job: &Job) -> Option<f64> {
 
 /// The amount of a line if neither its bid nor its bill had been rounded.
 fn unrounded(state: &State, job: &Job, line: &Line<'_>) -> f64 {
-    let bid = line.run.award.price;
-    if let Some((prices, used)) = job.token_prices(line.run.attempt).zip(job.tokens_used(line.run)) {
+    let bid = line.attempt.award.price;
+    if let Some((prices, used)) = job.token_prices(line.attempt.number).zip(job.tokens_used(line.attempt)) {
         let cost = prices.input.0 as f64 * f64::from(used.input) + prices.output.0 as f64 * f64::from(used.output);
         let surcharge = bid.0 as f64 / prices.cost(job.spec.token_limits()).0.max(1) as f64;
         return cost / 1e6 * surcharge;
@@ -133,7 +134,7 @@ fn unrounded(state: &State, job: &Job, line: &Line<'_>) -> f64 {
 
 /// A bid does not tell how it was rounded, so the worker's declared prices do, if they fit into it.
 fn rounding_of_rent(state: &State, job: &Job, line: &Line<'_>, by_time: Price) -> f64 {
-    let Some(worker) = state.worker(line.run.award.worker) else { return 0.0 };
+    let Some(worker) = state.worker(line.attempt.award.worker) else { return 0.0 };
     let Some(timeout_secs) = job.spec.timeout_secs.checked_mul(1_000) else { return 0.0 };
     let rent = worker.capabilities.rent(&job.spec);
     if rent > by_time {
@@ -145,6 +146,6 @@ fn rounding_of_rent(state: &State, job: &Job, line: &Line<'_>, by_time: Price) -
 
 /// Whether the worker's hourly prices explain at least half of the amount.
 fn is_mostly_rent(state: &State, job: &Job, line: &Line<'_>) -> bool {
-    let Some(worker) = state.worker(line.run.award.worker) else { return false };
+    let Some(worker) = state.worker(line.attempt.award.worker) else { return false };
     line.amount.0 > 0 && worker.capabilities.rent(&job.spec).0 >= line.amount.0.div_ceil(2)
 }

@@ -15,7 +15,7 @@ use ciro_submission::{RunDto, SweepDto};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use self::newest_attempt::Run;
+use self::newest_attempt::NewestAttempt;
 pub use self::newest_attempt::worker_of;
 use super::bill::{self, ShareBody};
 use super::callback::CallbackBody;
@@ -316,15 +316,15 @@ pub trait Viewer {
 
 impl JobBody {
     pub fn of(state: &State, job: &Job) -> Self {
-        let run = Run::of(job);
+        let newest = NewestAttempt::of(job);
         let is_free = state.is_free(job);
         Self {
             id: job.id.to_string(),
             state: job.state.into(),
             attempt: job.attempt,
             failures: job.failures,
-            worker_id: run.worker.map(|worker| worker.to_string()),
-            worker_name: run.worker.and_then(|id| state.worker(id)?.capabilities.name()).map(str::to_owned),
+            worker_id: newest.worker.map(|worker| worker.to_string()),
+            worker_name: newest.worker.and_then(|id| state.worker(id)?.capabilities.name()).map(str::to_owned),
             worker_trusted: job.is_result_trusted(),
             check: CheckBody::of(state, job),
             check_of: job.spec.check_of().map(|of| of.job.to_string()),
@@ -339,12 +339,12 @@ impl JobBody {
             paid_for_ms: bill::paid_for_ms(state, job),
             rounding: bill::rounding(state, job),
             used_ms: job.bill().and_then(|bill| bill.used_ms()),
-            lease_until: job.attempts_in_force().map(|run| run.award.lease_until).min().map(json_format::time),
+            lease_until: job.attempts_in_force().map(|it| it.award.lease_until).min().map(json_format::time),
             runs: RunBody::all(job, is_free),
             submitted_at: json_format::time(job.submitted_at),
             queued_at: json_format::time(job.queued_at),
-            assigned_at: run.assigned_at,
-            started_at: run.started_at,
+            assigned_at: newest.assigned_at,
+            started_at: newest.started_at,
             finished_at: job.finished_at.map(json_format::time),
             next_attempt_at: next_attempt_at(job),
             disconnect_grace_secs: job.spec.disconnect_grace_secs(),

@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::job::Outcome;
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::money::bill::{Basis, Bill, Line};
 use ciro_domain::{Job, State};
 use ciro_submission::escalation::EscalationBody;
@@ -235,11 +235,11 @@ fn format_of(job: &Job, bill: &Bill<'_>) -> u32 {
     if bill.basis == Basis::SavedTime && bill.lines.iter().any(|line| line.hourly_part.is_some()) {
         return SAVED_HOURLY_FORMAT;
     }
-    if bill.lines.iter().any(|line| line.hourly_part.is_some() || job.token_prices(line.run.attempt).is_some()) {
+    if bill.lines.iter().any(|line| line.hourly_part.is_some() || job.token_prices(line.attempt.number).is_some()) {
         return HOURLY_FORMAT;
     }
     let pays_for_time = bill.basis != Basis::WholeBid;
-    let is_overruled = job.runs.iter().filter(|run| job.counts(run)).count() < job.quorum();
+    let is_overruled = job.attempts.iter().filter(|it| job.counts(it)).count() < job.quorum();
     if is_overruled || job.spec.checking().is_some() || pays_for_time || !job.spec.shared().is_empty() {
         5
     } else if job.spec.has_files() || job.spec.env().is_some() || job.spec.container().is_some() {
@@ -254,12 +254,12 @@ fn has_times_in_attempts(job: &Job, bill: &Bill<'_>) -> bool {
     bill.basis == Basis::HourlyParts && !job.spec.is_metered()
 }
 
-fn line_of<'a>(bill: &Bill<'a>, run: &Run) -> Option<Line<'a>> {
-    bill.lines.iter().find(|line| line.run.attempt == run.attempt).copied()
+fn line_of<'a>(bill: &Bill<'a>, attempt: &Attempt) -> Option<Line<'a>> {
+    bill.lines.iter().find(|line| line.attempt.number == attempt.number).copied()
 }
 
-fn billed_award(bill: &Bill<'_>, run: &Run) -> AwardBody {
-    AwardBody::with_hourly_part(run, line_of(bill, run).and_then(|line| line.hourly_part))
+fn billed_award(bill: &Bill<'_>, attempt: &Attempt) -> AwardBody {
+    AwardBody::with_hourly_part(attempt, line_of(bill, attempt).and_then(|line| line.hourly_part))
 }
 
 impl Metered {
@@ -268,9 +268,9 @@ impl Metered {
             return None;
         }
         let attempts = bill.lines.iter().map(|line| PaidAttempt {
-            attempt: line.run.attempt,
-            worker_id: line.run.award.worker.to_string(),
-            price: line.run.award.price.to_string(),
+            attempt: line.attempt.number,
+            worker_id: line.attempt.award.worker.to_string(),
+            price: line.attempt.award.price.to_string(),
             used_ms: line.used_ms.unwrap_or(0),
             owed: line.amount.to_string(),
         });
@@ -278,7 +278,7 @@ impl Metered {
             used_ms: bill.used_ms()?,
             timeout_secs: job.spec.timeout_secs,
             end: job.error.as_ref().map_or(job.state.as_str(), |error| &error.code).to_owned(),
-            award: bill.main_attempt.filter(|_| job.outcome.is_none()).map(|run| billed_award(bill, run)),
+            award: bill.main_attempt.filter(|_| job.outcome.is_none()).map(|it| billed_award(bill, it)),
             tokens: TokensBody::of_job(job).filter(|it| job.outcome.is_none() || it.has_prices()),
             attempts: (bill.basis == Basis::SavedTime).then(|| attempts.collect()),
         })
@@ -287,33 +287,33 @@ impl Metered {
 
 impl ReceiptRun {
     fn all(job: &Job, bill: &Bill<'_>) -> Vec<Self> {
-        let mut runs: Vec<Self> = job.runs.iter().filter_map(|run| Self::of(job, bill, run)).collect();
-        runs.sort_by_key(|run| (!run.counts, !run.trusted));
+        let mut runs: Vec<Self> = job.attempts.iter().filter_map(|it| Self::of(job, bill, it)).collect();
+        runs.sort_by_key(|it| (!it.counts, !it.trusted));
         runs.truncate(job.redundancy());
-        runs.sort_by_key(|run| run.attempt);
+        runs.sort_by_key(|it| it.attempt);
         runs
     }
 
-    fn of(job: &Job, bill: &Bill<'_>, run: &Run) -> Option<Self> {
-        let sole = job.outcome.as_ref().filter(|outcome| outcome.attempt == run.attempt);
-        let result: &Outcome = run.output().or(sole)?;
-        let owed = job.owed(run).unwrap_or_default();
+    fn of(job: &Job, bill: &Bill<'_>, attempt: &Attempt) -> Option<Self> {
+        let sole = job.outcome.as_ref().filter(|outcome| outcome.attempt == attempt.number);
+        let result: &Outcome = attempt.output().or(sole)?;
+        let owed = job.owed(attempt).unwrap_or_default();
         let accepted = job.outcome.as_ref().map(|outcome| outcome.output_sha256);
         Some(Self {
-            attempt: run.attempt,
-            worker_id: run.award.worker.to_string(),
-            trusted: job.was_trusted(run.attempt),
-            worker_public_key: json_format::base64(&run.award.worker.0),
+            attempt: attempt.number,
+            worker_id: attempt.award.worker.to_string(),
+            trusted: job.was_trusted(attempt.number),
+            worker_public_key: json_format::base64(&attempt.award.worker.0),
             output_sha256: result.output_sha256.to_string(),
             output_size: result.output_size,
             exit_code: result.exit_code,
             duration_ms: result.duration_ms,
             signature: json_format::base64(&result.signature),
             counts: accepted == Some(result.output_sha256),
-            used_ms: line_of(bill, run).filter(|_| has_times_in_attempts(job, bill)).and_then(|line| line.used_ms),
-            tokens: TokensBody::of(job, run),
+            used_ms: line_of(bill, attempt).filter(|_| has_times_in_attempts(job, bill)).and_then(|line| line.used_ms),
+            tokens: TokensBody::of(job, attempt),
             owed: owed.to_string(),
-            award: billed_award(bill, run),
+            award: billed_award(bill, attempt),
         })
     }
 }

@@ -1,8 +1,8 @@
 //! The parallel runs of one job, as clients see them.
 
 use ciro_domain::Job;
+use ciro_domain::jobs::attempt::{Attempt, Vote};
 use ciro_domain::jobs::phase::AttemptPhase;
-use ciro_domain::jobs::attempt::{Run, Vote};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -11,7 +11,7 @@ use crate::json_format;
 
 /// One of the runs of a job with redundancy.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Run)]
+#[schema(as = Attempt)]
 pub struct RunBody {
     pub attempt: u32,
     pub worker_id: String,
@@ -52,43 +52,43 @@ pub struct RunBody {
 impl RunBody {
     /// `None` for a job without redundancy, whose only run is described by the job itself.
     pub fn all(job: &Job, is_free: bool) -> Option<Vec<Self>> {
-        (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| Self::of(job, run, is_free)).collect())
+        (job.spec.redundancy > 1).then(|| job.attempts.iter().map(|it| Self::of(job, it, is_free)).collect())
     }
 
-    fn of(job: &Job, run: &Run, is_free: bool) -> Self {
-        let (award, voting) = (&run.award, run.voting.as_deref());
-        let told = run.vote().filter(|_| job.state.is_final());
+    fn of(job: &Job, attempt: &Attempt, is_free: bool) -> Self {
+        let (award, voting) = (&attempt.award, attempt.voting.as_deref());
+        let told = attempt.vote().filter(|_| job.state.is_final());
         let (output, error) = match told {
             Some(Vote::Output(outcome)) => (Some(outcome.output_sha256.to_string()), None),
             Some(Vote::Failure(error)) => (None, Some(ErrorBody::of(error))),
             None => (None, None),
         };
-        let held = job.run(run.attempt).is_some();
+        let held = job.held_attempt(attempt.number).is_some();
         Self {
-            attempt: run.attempt,
+            attempt: attempt.number,
             worker_id: award.worker.to_string(),
-            trusted: job.was_trusted(run.attempt),
-            state: state(job, run).to_owned(),
+            trusted: job.was_trusted(attempt.number),
+            state: state(job, attempt).to_owned(),
             region: voting.map_or_else(String::new, |voting| voting.region.clone()),
             country: voting.map_or_else(String::new, |voting| voting.country.clone()),
             price: award.price.to_string(),
-            hourly_part: job.hourly_part(run).map(|part| part.amount.to_string()),
-            owed: job.owed(run).map(|price| if is_free { "0".to_owned() } else { price.to_string() }),
+            hourly_part: job.hourly_part(attempt).map(|part| part.amount.to_string()),
+            owed: job.owed(attempt).map(|price| if is_free { "0".to_owned() } else { price.to_string() }),
             assigned_at: json_format::time(award.assigned_at),
             started_at: award.started_at.map(json_format::time),
             lease_until: held.then(|| json_format::time(award.lease_until)),
-            voted_at: run.voted_at().map(json_format::time),
+            voted_at: attempt.voted_at().map(json_format::time),
             output_sha256: output,
             error,
         }
     }
 }
 
-fn state(job: &Job, run: &Run) -> &'static str {
+fn state(job: &Job, attempt: &Attempt) -> &'static str {
     let ended = job.state.is_final();
-    match run.phase() {
+    match attempt.phase() {
         AttemptPhase::Voted(Vote::Failure(_)) if ended => "failed",
-        AttemptPhase::Voted(Vote::Output(_)) if job.counts(run) => "agreed",
+        AttemptPhase::Voted(Vote::Output(_)) if job.counts(attempt) => "agreed",
         AttemptPhase::Voted(Vote::Output(_)) if job.outcome.is_some() => "outvoted",
         AttemptPhase::Voted(_) => "voted",
         _ if ended => "cancelled",
@@ -104,7 +104,8 @@ pub fn progress(job: &Job) -> String {
         return String::new();
     }
     let (asked, quorum) = (job.attempts_max(), job.quorum());
-    let (votes, going) = (job.runs.iter().filter(|run| run.vote().is_some()).count(), job.attempts_in_force().count());
+    let (votes, going) =
+        (job.attempts.iter().filter(|it| it.vote().is_some()).count(), job.attempts_in_force().count());
     let missing = asked.saturating_sub(votes + going);
     format!(
         "; {quorum} of {asked} runs must agree: {votes} have a result, {going} are running, {missing} wait for a worker"

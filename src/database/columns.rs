@@ -43,7 +43,7 @@ impl Columns {
     pub fn of(rows: &[Row]) -> Self {
         let mut encoder = Encoder { rows, columns: Vec::new() };
         encoder.add_job();
-        encoder.add_run();
+        encoder.add_attempt();
         encoder.add_bill();
         encoder.add_trust();
         encoder.add_texts();
@@ -99,7 +99,7 @@ impl<'a> Encoder<'a> {
         self.add("record", Type::BYTEA_ARRAY, |row| row.record.as_slice());
     }
 
-    fn add_run(&mut self) {
+    fn add_attempt(&mut self) {
         let is_completed = |row: &Row| row.job.state == JobState::Completed;
         self.add("worker_id", Type::TEXT_ARRAY, |row| Some(row.attempt.as_ref()?.worker?.to_string()));
         self.add("attempts", Type::INT4_ARRAY, |row| i32::try_from(row.job.attempt).unwrap_or(i32::MAX));

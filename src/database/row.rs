@@ -153,9 +153,10 @@ fn without_texts(archived: &Archived) -> Archived {
         job.spec.extensions.iter().filter(|extension| extension.client_bytes() == 0).cloned().collect();
     job.error.as_deref_mut().into_iter().for_each(keep_only_exit_code);
     job.outcome.iter_mut().for_each(|outcome| outcome.signature = Box::default());
-    for run in &mut job.runs {
-        run.award.evidence = None;
-        if let Some(ciro_domain::jobs::attempt::Vote::Failure(error)) = run.voting.as_mut().and_then(|it| it.vote.as_mut())
+    for attempt in &mut job.attempts {
+        attempt.award.evidence = None;
+        if let Some(ciro_domain::jobs::attempt::Vote::Failure(error)) =
+            attempt.voting.as_mut().and_then(|it| it.vote.as_mut())
         {
             keep_only_exit_code(error);
         }

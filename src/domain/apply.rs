@@ -286,17 +286,17 @@ impl Applier<'_> {
         Ok(Applied::Job { job: id, state })
     }
 
-    /// Changes a job, and adds the event to its history and to the journal. `run` is the attempt concerned, if any.
-    fn transition(&mut self, id: JobId, run: Option<u32>, cause: Cause, change: impl FnOnce(&mut Job)) -> Reply {
+    /// Changes a job, and adds the event to its history and to the journal. `attempt` is the one concerned, if any.
+    fn transition(&mut self, id: JobId, attempt: Option<u32>, cause: Cause, change: impl FnOnce(&mut Job)) -> Reply {
         let (Position { index, term }, at) = (self.position, self.state.now);
         let mut event = None;
         let reply = self.change(id, |job| {
-            let holder = concerned(job, run);
+            let holder = concerned(job, attempt);
             change(job);
-            let worker = concerned(job, run).or(holder);
-            let (state, attempt) = (job.state, run.unwrap_or(job.attempt));
-            remember(job, Transition { index, term, at, state, attempt, cause, worker });
-            event = Some(Event::Job { job: id, state, attempt, cause, worker });
+            let worker = concerned(job, attempt).or(holder);
+            let (state, number) = (job.state, attempt.unwrap_or(job.attempt));
+            remember(job, Transition { index, term, at, state, attempt: number, cause, worker });
+            event = Some(Event::Job { job: id, state, attempt: number, cause, worker });
         })?;
         if let Some(event) = event {
             self.state.journal.append(at, index, term, event);
@@ -309,7 +309,7 @@ impl Applier<'_> {
     fn finish(
         &mut self,
         id: JobId,
-        run: Option<u32>,
+        attempt: Option<u32>,
         state: JobState,
         cause: Cause,
         change: impl FnOnce(&mut Job),
@@ -318,8 +318,8 @@ impl Applier<'_> {
         let may_rerun = state == JobState::Completed && self.state.level >= MARKET;
         let keeps_input = may_rerun && self.state.payload(id).is_some_and(|bytes| !bytes.is_empty());
         self.drop_voted_outputs(id);
-        self.drop_disconnected(id, run)?;
-        let reply = self.transition(id, run, cause, |job| {
+        self.drop_disconnected(id, attempt)?;
+        let reply = self.transition(id, attempt, cause, |job| {
             job.state = state;
             job.finished_at = Some(now);
             if keeps_input {
@@ -346,7 +346,7 @@ impl Applier<'_> {
     fn strip_evidence(&mut self) {
         while self.state.index.evidence_bytes > self.state.limits.evidence_bytes {
             let Some((&(_, id), ())) = self.state.index.evidenced.first() else { break };
-            let stripped = self.change(id, |job| job.runs.iter_mut().for_each(|run| run.award.evidence = None));
+            let stripped = self.change(id, |job| job.attempts.iter_mut().for_each(|it| it.award.evidence = None));
             if stripped.is_err() {
                 break;
             }
@@ -355,17 +355,17 @@ impl Applier<'_> {
 }
 
 /// The worker that a transition of a job concerns.
-fn concerned(job: &Job, run: Option<u32>) -> Option<WorkerId> {
-    let concerns = |attempt: u32| match run {
-        Some(run) => attempt == run,
+fn concerned(job: &Job, attempt: Option<u32>) -> Option<WorkerId> {
+    let concerns = |number: u32| match attempt {
+        Some(attempt) => number == attempt,
         None => job.spec.redundancy <= 1,
     };
-    job.runs.iter().find(|run| concerns(run.attempt)).map(|run| run.award.worker)
+    job.attempts.iter().find(|it| concerns(it.number)).map(|it| it.award.worker)
 }
 
-/// Removes a run. The next attempt may begin at `next`.
+/// Removes an attempt. The next attempt may begin at `next`.
 fn give_up(job: &mut Job, attempt: u32, next: Timestamp) {
-    job.runs.retain(|run| run.attempt != attempt);
+    job.attempts.retain(|it| it.number != attempt);
     job.state = job.state_of_attempts();
     job.next_attempt_at = job.next_attempt_at.max(next);
 }

@@ -1,7 +1,8 @@
-//! What a job is, and the rules of its life: its record, runs and attempts, and a file for each option.
+//! What a job is, and the rules of its life: its record, its attempts, and a file for each option.
 //! Begin with [`job`].
 //! It may use `basics`, `access`, `files`, `market`, `money`, `trust` and `workers`.
 
+pub mod attempt;
 pub mod attempt_end;
 pub(crate) mod attempt_fence;
 pub mod batches;
@@ -24,6 +25,5 @@ pub mod project_run;
 pub mod replaced;
 pub mod resources;
 pub mod retry_delay;
-pub mod attempt;
 pub mod sandbox;
 pub mod ssh;

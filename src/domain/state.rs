@@ -32,12 +32,12 @@ use crate::basics::cow_map::Map;
 use crate::basics::feature_level;
 use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::basics::time::Timestamp;
+use crate::jobs::attempt::Attempt;
 use crate::jobs::attempt_fence::AttemptFence;
 use crate::jobs::batches::Batches;
 use crate::jobs::callback::Callbacks;
 use crate::jobs::job::{Job, JobState, Source};
 use crate::jobs::resources::Resources;
-use crate::jobs::attempt::Run;
 use crate::journal::kafka::{Kafka, OutputTopic};
 use crate::market::fair_queueing::ClientShares;
 use crate::money::books::Month;
@@ -304,8 +304,8 @@ impl State {
         self.index.taken_in
     }
 
-    /// Runs that are held by a worker, disconnected ones included, ordered by worker.
-    pub fn held_attempts(&self) -> impl Iterator<Item = (&Arc<Job>, &Run)> {
+    /// Attempts that are held by a worker, disconnected ones included, ordered by worker.
+    pub fn held_attempts(&self) -> impl Iterator<Item = (&Arc<Job>, &Attempt)> {
         let held = self.index.held.iter().flat_map(|(worker, held)| held.iter().map(move |job| (*worker, job)));
         held.filter_map(|(worker, id)| {
             let job = self.jobs.get(id)?;
@@ -313,25 +313,25 @@ impl State {
         })
     }
 
-    /// Runs whose worker has not confirmed the assignment yet, ordered by worker.
-    pub fn undelivered_attempts(&self) -> impl Iterator<Item = (&Arc<Job>, &Run)> {
+    /// Attempts whose worker has not confirmed the assignment yet, ordered by worker.
+    pub fn undelivered_attempts(&self) -> impl Iterator<Item = (&Arc<Job>, &Attempt)> {
         self.index.undelivered.keys().filter_map(|(worker, id)| {
             let job = self.jobs.get(id)?;
             Some((job, job.attempt_of(*worker)?))
         })
     }
 
-    /// Whether another run of the job may be awarded within the limit on undecided votes. Jobs that have begun may
+    /// Whether another attempt of the job may be awarded within the limit on undecided votes. Jobs that have begun may
     /// always go on.
     pub(super) fn has_vote_capacity(&self, job: &Job) -> bool {
-        job.spec.redundancy <= 1 || !job.runs.is_empty() || self.index.ballot_bytes < self.limits.ballot_bytes
+        job.spec.redundancy <= 1 || !job.attempts.is_empty() || self.index.ballot_bytes < self.limits.ballot_bytes
     }
 
     /// Commands that remove a worker. Its jobs are declined first, so that its leaving does not count as their failure.
     pub fn removal_commands(&self, worker: WorkerId) -> Vec<Command> {
         let held = self.jobs_of(worker).into_iter().flatten();
-        let runs = held.filter_map(|id| Some((*id, self.job(*id)?.attempt_of(worker)?.attempt)));
-        let declined = runs.map(|(job, attempt)| Command::Decline { job, attempt, worker });
+        let attempts = held.filter_map(|id| Some((*id, self.job(*id)?.attempt_of(worker)?.number)));
+        let declined = attempts.map(|(job, attempt)| Command::Decline { job, attempt, worker });
         declined.chain([Command::UnregisterWorker { worker }]).collect()
     }
 

@@ -34,7 +34,7 @@ const SEARCH_PAUSE: Duration = Duration::from_millis(10);
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a worker may send nothing, and by how much it may be slower than the slowest link. The grace of its run
+/// How long a worker may send nothing, and by how much it may be slower than the slowest link. The grace of its attempt
 /// and an outage extend both.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
@@ -44,9 +44,9 @@ const FAILURE_WAIT: Duration = Duration::from_secs(60);
 
 const TOO_LARGE: &str = "output_too_large";
 
-type Run = (WorkerId, JobId, u32);
+type AttemptKey = (WorkerId, JobId, u32);
 
-fn attempt_of(result: &Complete) -> Run {
+fn key_of(result: &Complete) -> AttemptKey {
     (result.worker, result.job, result.attempt)
 }
 
@@ -94,26 +94,26 @@ impl Files {
     }
 
     /// The outputs to copy now, which are added to `running`. One that waits for room takes no place.
-    fn next_outputs(&self, state: &State, running: &mut BTreeSet<Run>) -> Vec<Arc<Complete>> {
+    fn next_outputs(&self, state: &State, running: &mut BTreeSet<AttemptKey>) -> Vec<Arc<Complete>> {
         let mut without_room = self.0.without_room.lock();
         without_room.retain(|(job, attempt)| state.files().produced_by(*job, *attempt).is_some());
         let mut next = Vec::new();
         for result in state.files().produced() {
-            let is_copying = |(_, job, attempt): &&Run| !without_room.contains(&(*job, *attempt));
+            let is_copying = |(_, job, attempt): &&AttemptKey| !without_room.contains(&(*job, *attempt));
             let copying = || running.iter().filter(is_copying);
             if copying().count() >= COPIES_MAX {
                 break;
             }
             let of_worker = copying().filter(|(worker, ..)| *worker == result.worker).count();
-            if of_worker < WORKER_COPIES_MAX && running.insert(attempt_of(result)) {
+            if of_worker < WORKER_COPIES_MAX && running.insert(key_of(result)) {
                 next.push(Arc::clone(result));
             }
         }
         next
     }
 
-    /// Tries until the run has ended, by this copy or otherwise.
-    async fn copy_output(&self, result: Arc<Complete>) -> Run {
+    /// Tries until the attempt has ended, by this copy or otherwise.
+    async fn copy_output(&self, result: Arc<Complete>) -> AttemptKey {
         let has_ended = |state: &State| state.files().produced_by(result.job, result.attempt).is_none();
         let tries = async {
             let mut tries = Tries::default();
@@ -129,10 +129,10 @@ impl Files {
             () = self.0.client.wait_until(has_ended) => {}
             () = tries => {}
         }
-        attempt_of(&result)
+        key_of(&result)
     }
 
-    /// Commits what becomes of the run.
+    /// Commits what becomes of the attempt.
     async fn settle_output(&self, result: &Complete, tries: &mut Tries) -> Result<(), Error> {
         let Complete { job, attempt, worker, .. } = *result;
         let Some(known) = self.0.client.read(|state| state.job(job).cloned()) else { return Ok(()) };
@@ -280,10 +280,10 @@ impl Files {
         let now = self.0.client.log_now();
         self.0.client.read(|state| {
             let Some(job) = state.job(result.job) else { return false };
-            let Some(run) = job.run(result.attempt) else { return false };
-            job.is_in_grace(run, now)
-                || job.awaits_takeover(run, now)
-                || OutageWaits::default().of(state, job, run, now).is_some()
+            let Some(attempt) = job.held_attempt(result.attempt) else { return false };
+            job.is_in_grace(attempt, now)
+                || job.awaits_takeover(attempt, now)
+                || OutageWaits::default().of(state, job, attempt, now).is_some()
         })
     }
 }

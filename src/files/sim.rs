@@ -37,10 +37,10 @@ struct Node {
     complete_through: u64,
 }
 
-/// A file on its way to an entry. `run`: it is the output of that attempt.
+/// A file on its way to an entry. `attempt`: it is the output of that attempt.
 struct Transfer {
     key: FileKey,
-    run: Option<(JobId, u32)>,
+    attempt: Option<(JobId, u32)>,
     holders: BTreeSet<NodeId>,
     begun: u64,
 }
@@ -143,27 +143,28 @@ impl World {
         }
     }
 
-    fn begin_transfer(&mut self, key: FileKey, run: Option<(JobId, u32)>) {
+    fn begin_transfer(&mut self, key: FileKey, attempt: Option<(JobId, u32)>) {
         let node = self.any_node();
         self.confirm(node, key.sha256);
-        self.transfers.push(Transfer { key, run, holders: [node].into(), begun: self.now });
+        self.transfers.push(Transfer { key, attempt, holders: [node].into(), begun: self.now });
     }
 
     /// As `store_on_members`: the command is sent in the first half of the grace, and is committed within the second.
     fn advance_transfer(&mut self) {
         let Some(index) = (0..self.transfers.len()).choose(&mut self.rng) else { return };
-        let (Transfer { key, run, mut holders, begun }, node) = (self.transfers.swap_remove(index), self.any_node());
+        let (Transfer { key, attempt, mut holders, begun }, node) =
+            (self.transfers.swap_remove(index), self.any_node());
         if !self.has_copy(key.sha256) || self.now - begun > GRACE / 2 {
             return;
         }
         self.confirm(node, key.sha256);
         holders.insert(node);
         if !is_majority(&holders, &self.state.members().voters()) {
-            return self.transfers.push(Transfer { key, run, holders, begun });
+            return self.transfers.push(Transfer { key, attempt, holders, begun });
         }
         let copies = Copies::Members(holders);
-        let command = match run {
-            Some((job, attempt)) => FileCommand::AcceptOutput { job, attempt, copies: Some(copies) },
+        let command = match attempt {
+            Some((job, number)) => FileCommand::AcceptOutput { job, attempt: number, copies: Some(copies) },
             None => FileCommand::Put { key, size: size_of(key.sha256), kind: Kind::Upload, copies },
         };
         self.commits.push((self.now + self.rng.random_range(0..GRACE / 2), command.into()));

@@ -21,8 +21,8 @@ use ciro_base::telemetry::{metrics, traces};
 use ciro_base::wire::proto::job::v1 as job_proto;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::extension::JobExtension;
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::market::waiting_slots::{BACKLOG_MS, SHORT_MIN_MS, WAIT_FACTOR};
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use futures::FutureExt as _;
@@ -37,7 +37,7 @@ use super::market::pauses;
 /// Pause before an assignment is sent again whose answer was not recorded. By then a short job has left its waiting slot.
 const RESEND_AFTER: Duration = Duration::from_millis((BACKLOG_MS * WAIT_FACTOR) as u64);
 
-/// This delay ends before a silent worker counts as offline, because only a started run waits for its worker.
+/// This delay ends before a silent worker counts as offline, because only a started attempt waits for its worker.
 const START_DELAY: Duration = Duration::from_millis(250);
 
 /// Back-off for a worker that could not be reached: the first pause, doubled each time up to the longest.
@@ -65,7 +65,7 @@ const ANSWERED_MAX: usize = 20_000;
 
 const TICK: Duration = Duration::from_millis(100);
 
-/// Longest pause between two scans of the assigned runs.
+/// Longest pause between two scans of the assigned attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(2);
 
 pub(super) type Key = (JobId, u32);
@@ -154,8 +154,8 @@ pub(super) fn choose(
     let (mut batches, mut doubtful) = (Vec::new(), Vec::new());
     let mut waiting = BTreeSet::new();
     let doubtful_max = DOUBTFUL_MAX.saturating_sub(sent.doubtful).min(most);
-    for (job, run) in state.undelivered_attempts().filter(|(_, run)| run.award.lease_until > at) {
-        let (award, key) = (&run.award, (job.id, run.attempt));
+    for (job, attempt) in state.undelivered_attempts().filter(|(_, attempt)| attempt.award.lease_until > at) {
+        let (award, key) = (&attempt.award, (job.id, attempt.number));
         waiting.insert(key);
         let due = sent.due(key, award.worker, now);
         let (batches, most) = match due {
@@ -186,12 +186,12 @@ pub(super) fn choose(
     batches
 }
 
-/// Whether a run is assigned and its worker has not accepted it yet.
-fn is_unanswered(run: &Run) -> bool {
-    run.award.started_at.is_none()
+/// Whether an attempt is assigned and its worker has not accepted it yet.
+fn is_unanswered(attempt: &Attempt) -> bool {
+    attempt.award.started_at.is_none()
 }
 
-/// Adds `item` to the last batch or a new one; runs come sorted by worker. Drops it if there are `most` batches.
+/// Adds `item` to the last batch or a new one; attempts come sorted by worker. Drops it if there are `most` batches.
 fn pack(batches: &mut Vec<AssignmentBatch>, worker: WorkerId, item: Item, most: usize, doubtful: bool) {
     let extended: usize = item.job.spec.extensions.iter().map(JobExtension::client_bytes).sum();
     let bytes = item.payload.as_ref().map_or(0, |payload| payload.len()) + extended;
@@ -212,7 +212,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
     let Item { job, attempt, payload, lease_ms, file_max_bytes, wait_ms, payment, gpus_are_limited, pay_terms, warm } =
         item;
     let input = &job.spec.input;
-    let bought_secs = job.run(*attempt).and_then(|run| u32::try_from(job.time_limit_ms(run) / 1_000).ok());
+    let bought_secs = job.held_attempt(*attempt).and_then(|it| u32::try_from(job.time_limit_ms(it) / 1_000).ok());
 
     // A worker downloads a parent's output like any stored file.
     let uri = job.spec.input_parent().map(|_| ciro_domain::files::URI).or(input.uri.as_deref());
@@ -265,7 +265,7 @@ pub(super) fn assignment(item: &Item) -> proto::Assignment {
         directories: job.spec.outputs_of().iter().filter(|of| of.is_directory).map(|of| of.name.clone()).collect(),
         payment: Some(payment.clone()),
         pay_terms: pay_terms.clone(),
-        price: job.run(*attempt).map(|run| wire::price_to_bytes(run.award.price)).unwrap_or_default(),
+        price: job.held_attempt(*attempt).map(|it| wire::price_to_bytes(it.award.price)).unwrap_or_default(),
         parent_outputs: job
             .spec
             .output_attachments()
@@ -312,11 +312,13 @@ async fn take_answer(term: &TermContext, tasks: &Tasks, worker: WorkerId, attemp
     }
 }
 
-/// Records the starts of those accepted runs that go on after [`START_DELAY`].
+/// Records the starts of those accepted attempts that go on after [`START_DELAY`].
 async fn record_late_starts(term: TermContext, worker: WorkerId, mut attempts: Vec<Key>) {
     tokio::time::sleep(START_DELAY).await;
     term.context.client.read(|state| {
-        attempts.retain(|(id, attempt)| state.job(*id).and_then(|job| job.run(*attempt)).is_some_and(is_unanswered));
+        attempts.retain(|(id, attempt)| {
+            state.job(*id).and_then(|job| job.held_attempt(*attempt)).is_some_and(is_unanswered)
+        });
     });
     let commands = attempts.into_iter().map(|(job, attempt)| Command::Started { job, attempt, worker }).collect();
     if let Err(error) = term.record("dispatch", commands).await {
@@ -332,33 +334,36 @@ pub(super) fn outcomes(
     attempts: &[Key],
     items: &[proto::ItemReply],
 ) -> Vec<Command> {
-    let needs_command = |&(&(id, attempt), item): &(&Key, &proto::ItemReply)| {
-        let Some((job, run)) = state.job(id).and_then(|job| Some((job, job.run(attempt)?))) else { return false };
-        is_unanswered(run) && !(item.accepted && ends_soon(state, job, run, item, at))
+    let needs_command = |&(&(id, number), item): &(&Key, &proto::ItemReply)| {
+        let Some((job, attempt)) = state.job(id).and_then(|job| Some((job, job.held_attempt(number)?))) else {
+            return false;
+        };
+        is_unanswered(attempt) && !(item.accepted && ends_soon(state, job, attempt, item, at))
     };
     let accepted = items.iter().filter(|item| item.accepted).count();
     metrics::assignments("accepted", accepted);
     metrics::assignments("declined", items.len() - accepted);
     let answers = attempts.iter().zip(items).filter(needs_command);
     answers
-        .map(|(&(job, attempt), item)| {
+        .map(|(&(job, number), item)| {
             if item.accepted {
-                return Command::Started { job, attempt, worker };
+                return Command::Started { job, attempt: number, worker };
             }
-            info!(job = %job, attempt, worker = %worker, code = item.code, "assignment declined");
+            info!(job = %job, attempt = number, worker = %worker, code = item.code, "assignment declined");
             if item.code == wire::NOT_READY {
-                return Command::NotReady { job, attempt, worker };
+                return Command::NotReady { job, attempt: number, worker };
             }
-            Command::Decline { job, attempt, worker }
+            Command::Decline { job, attempt: number, worker }
         })
         .collect()
 }
 
-/// Whether a run will probably have ended before its assignment is sent again.
-fn ends_soon(state: &State, job: &Job, run: &Run, answer: &proto::ItemReply, at: Timestamp) -> bool {
-    let award = &run.award;
+/// Whether an attempt will probably have ended before its assignment is sent again.
+fn ends_soon(state: &State, job: &Job, attempt: &Attempt, answer: &proto::ItemReply, at: Timestamp) -> bool {
+    let award = &attempt.award;
     let has_short_bid = award.evidence.as_ref().is_some_and(|evidence| evidence.expected_ms() <= SHORT_MIN_MS);
-    let is_quick_call = answer.has_quick_process && job.spec.keep_warm_secs().is_some() && !job.depends_on_start(run);
+    let is_quick_call =
+        answer.has_quick_process && job.spec.keep_warm_secs().is_some() && !job.depends_on_start(attempt);
     Duration::from_millis(at.since(award.assigned_at)) < RESEND_AFTER
         && (is_quick_call || (has_short_bid && state.could_wait(job, award)))
 }

@@ -73,8 +73,8 @@ impl PeriodicDuty for JobEnds {
         {
             for job in jobs {
                 traces::job_ended(&job);
-                if let Some((wait, run)) = job.wait_ms().zip(job.run_ms()) {
-                    metrics::job_ran(&job.spec.kind, Duration::from_millis(wait), Duration::from_millis(run));
+                if let Some((wait, attempt)) = job.wait_ms().zip(job.run_ms()) {
+                    metrics::job_ran(&job.spec.kind, Duration::from_millis(wait), Duration::from_millis(attempt));
                 }
             }
             tokio::task::yield_now().await;

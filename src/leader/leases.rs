@@ -1,10 +1,11 @@
-//! Renews leases while workers report their runs, and ends them otherwise.
+//! Renews leases while workers report their attempts, and ends them otherwise.
 //!
 //! A lease is much longer than an election and is renewed when a third of it is gone, so a change
 //! of leader restarts nothing. The old leader may have died between renewing a lease and telling
 //! the worker. So a new leader tells every worker how long its leases last, and expires none before
-//! its term is as old as a lease (for a run that has not started: as its shorter first lease). If the lease of such a run
-//! has passed meanwhile and its worker is online, it is renewed: the assignment may never have been sent.
+//! its term is as old as a lease (for an attempt that has not started: as its shorter first lease). If the lease of
+//! such an attempt has passed meanwhile and its worker is online, it is renewed: the assignment may never have been
+//! sent.
 //!
 //! A lease ends in four cases:
 //!
@@ -14,7 +15,7 @@
 //! * The worker is online, but its heartbeats omit an attempt that the log has as running.
 //! * The worker still reports an attempt that it should have ended at its timeout: such a lease is
 //!   not renewed. The time is also measured within this term, so that a jump of the log's clock
-//!   ends no run. It is measured again after an outage, since the worker may still have to deliver the result.
+//!   ends no attempt. It is measured again after an outage, since the worker may still have to deliver the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,11 +27,11 @@ use ciro_base::telemetry::metrics;
 use ciro_base::wire::proto::mesh::v1 as proto;
 use ciro_base::{clock, wire};
 use ciro_consensus as consensus;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::job::Award;
 use ciro_domain::jobs::messages::Fail;
 use ciro_domain::jobs::outage_wait::OutageWaits;
 use ciro_domain::jobs::phase::AttemptPhase;
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::{Command, Job, JobId, State, Timestamp, WorkerId};
 use tracing::info;
 
@@ -46,7 +47,7 @@ const OMISSIONS_MAX: u32 = 3;
 /// How long after its start a running attempt may be missing from heartbeats.
 const OMISSION_GRACE_MS: u64 = 2_000;
 
-/// Age at which a run's short first lease is renewed: most runs end before.
+/// Age at which an attempt's short first lease is renewed: most attempts end before.
 const LASTING_MS: u64 = 2_000;
 /// The size that is assumed for a job's next checkpoint, unless its last one was larger.
 const CHECKPOINT_BYTES_MIN: u64 = 32 << 20;
@@ -63,15 +64,16 @@ pub(super) struct Leases {
     omitted: BTreeMap<Key, (u32, u64)>,
     /// Attempts whose workers have not been told their current lease.
     pub(super) unsent: BTreeSet<Key>,
-    /// Runs that pay for their [known time](ciro_domain::money::known_time), and that this term has not confirmed yet.
+    /// Attempts that pay for their [known time](ciro_domain::money::known_time), and that this term has not confirmed
+    /// yet.
     unconfirmed: BTreeSet<Key>,
     /// Renewals that are being sent.
     sending: PendingRequests<Vec<Key>>,
     /// Time of this term's first step.
     since: Option<Instant>,
-    /// When this term first saw each run, or last saw it wait for the end of an outage.
+    /// When this term first saw each attempt, or last saw it wait for the end of an outage.
     seen: BTreeMap<Key, Instant>,
-    /// The runs that waited for the end of an outage at the last read.
+    /// The attempts that waited for the end of an outage at the last read.
     in_outage: BTreeSet<Key>,
 }
 
@@ -93,7 +95,7 @@ pub(super) struct ReportedAttempts {
     running: BTreeSet<Key>,
 }
 
-/// What to do about one held run.
+/// What to do about one held attempt.
 enum Need {
     Nothing,
     Renew,
@@ -129,13 +131,14 @@ fn key((job, attempt): &(Arc<Job>, u32)) -> Key {
 
 /// An attempt that has not started gets its lease with the assignment.
 fn has_started(job: &Job, attempt: u32) -> bool {
-    job.run(attempt).is_some_and(|run| run.award.started_at.is_some())
+    job.held_attempt(attempt).is_some_and(|it| it.award.started_at.is_some())
 }
 
 fn held(state: &State) -> Vec<(Arc<Job>, u32)> {
-    // A run whose output is being copied has ended on its worker. The copy has limits of its own.
-    let running = state.held_attempts().filter(|(job, run)| state.files().produced_by(job.id, run.attempt).is_none());
-    running.map(|(job, run)| (Arc::clone(job), run.attempt)).collect()
+    // An attempt whose output is being copied has ended on its worker. The copy has limits of its own.
+    let running =
+        state.held_attempts().filter(|(job, attempt)| state.files().produced_by(job.id, attempt.number).is_none());
+    running.map(|(job, attempt)| (Arc::clone(job), attempt.number)).collect()
 }
 
 pub(super) fn reports(
@@ -145,7 +148,7 @@ pub(super) fn reports(
     offline_after: Duration,
 ) -> BTreeMap<WorkerId, ReportedAttempts> {
     let holders: BTreeSet<WorkerId> =
-        held.iter().filter_map(|(job, attempt)| Some(job.run(*attempt)?.award.worker)).collect();
+        held.iter().filter_map(|(job, attempt)| Some(job.held_attempt(*attempt)?.award.worker)).collect();
     let report = |heard: &LastHeartbeat| {
         let running = heard.running.iter().copied().collect();
         (heard.overdue(now) <= offline_after).then_some(ReportedAttempts { at: heard.at, seq: heard.seq, running })
@@ -154,17 +157,18 @@ pub(super) fn reports(
 }
 
 impl Leases {
-    /// The held runs. Notes which of them wait for the end of an outage, or for a takeover.
+    /// The held attempts. Notes which of them wait for the end of an outage, or for a takeover.
     pub(super) fn read(&mut self, state: &State, at: Timestamp) -> Vec<(Arc<Job>, u32)> {
         let (held, waits) = (held(state), OutageWaits::default());
         let is_waiting = |(job, attempt): &&(Arc<Job>, u32)| {
-            job.run(*attempt).is_some_and(|run| job.awaits_takeover(run, at) || waits.of(state, job, run, at).is_some())
+            job.held_attempt(*attempt)
+                .is_some_and(|it| job.awaits_takeover(it, at) || waits.of(state, job, it, at).is_some())
         };
         self.in_outage = held.iter().filter(is_waiting).map(key).collect();
         held
     }
 
-    /// The commands that the held runs need.
+    /// The commands that the held attempts need.
     pub(super) fn judge(
         &mut self,
         held: &[(Arc<Job>, u32)],
@@ -181,38 +185,38 @@ impl Leases {
         }
         if self.since.is_none() {
             self.since = Some(input.instant);
-            self.unsent.extend(held.iter().filter(|(job, attempt)| has_started(job, *attempt)).map(key));
+            self.unsent.extend(held.iter().filter(|(job, number)| has_started(job, *number)).map(key));
             let is_timed =
-                |(job, attempt): &&(Arc<Job>, u32)| job.run(*attempt).is_some_and(|it| job.needs_known_time(it));
+                |(job, number): &&(Arc<Job>, u32)| job.held_attempt(*number).is_some_and(|it| job.needs_known_time(it));
             self.unconfirmed.extend(held.iter().filter(is_timed).map(key));
         }
         let mut commands = Vec::new();
-        for (job, attempt) in held {
-            let Some(run) = job.run(*attempt) else { continue };
-            let (id, attempt, worker) = (job.id, run.attempt, run.award.worker);
-            match self.decide(input, job, run, reports.get(&worker)) {
+        for (job, number) in held {
+            let Some(attempt) = job.held_attempt(*number) else { continue };
+            let (id, number, worker) = (job.id, attempt.number, attempt.award.worker);
+            match self.decide(input, job, attempt, reports.get(&worker)) {
                 Need::Nothing => {}
                 Need::Renew => {
-                    commands.push(Command::Renew { job: id, attempt, lease_ms });
-                    self.unsent.insert((id, attempt));
+                    commands.push(Command::Renew { job: id, attempt: number, lease_ms });
+                    self.unsent.insert((id, number));
                 }
                 Need::Expire => {
-                    info!(job = %id, attempt, worker = %worker, "lease expired");
+                    info!(job = %id, attempt = number, worker = %worker, "lease expired");
                     metrics::leases("expired", 1);
-                    commands.push(Command::Expire { job: id, attempt });
+                    commands.push(Command::Expire { job: id, attempt: number });
                 }
-                Need::FailLost => commands.push(lost_attempt(id, attempt, worker)),
+                Need::FailLost => commands.push(lost_attempt(id, number, worker)),
             }
         }
         commands
     }
 
-    fn decide(&mut self, input: LeaseInput, job: &Job, run: &Run, report: Option<&ReportedAttempts>) -> Need {
+    fn decide(&mut self, input: LeaseInput, job: &Job, attempt: &Attempt, report: Option<&ReportedAttempts>) -> Need {
         let LeaseInput { at: now, lease, .. } = input;
-        let (key, award) = ((job.id, run.attempt), &run.award);
+        let (key, award) = ((job.id, attempt.number), &attempt.award);
         let lapsed = award.lease_until <= now && !self.is_new(award, input);
         let Some(report) = report else {
-            return if lapsed && !self.is_awaited(job, run, input) { Need::Expire } else { Need::Nothing };
+            return if lapsed && !self.is_awaited(job, attempt, input) { Need::Expire } else { Need::Nothing };
         };
         if report.running.contains(&key) {
             self.omitted.remove(&key);
@@ -225,7 +229,7 @@ impl Leases {
                 Need::Nothing
             };
         }
-        if lapsed && !self.is_awaited(job, run, input) {
+        if lapsed && !self.is_awaited(job, attempt, input) {
             return Need::Expire;
         }
         // An assignment is sent only while its lease lasts.
@@ -235,16 +239,18 @@ impl Leases {
         if self.was_lost(key, award, report) { Need::FailLost } else { Need::Nothing }
     }
 
-    /// Whether a run outlasts its lease although no heartbeat names it.
-    fn is_awaited(&self, job: &Job, run: &Run, input: LeaseInput) -> bool {
-        let key = (job.id, run.attempt);
-        if !job.waits_out_outages() || run.award.started_at.is_none() {
-            return job.is_in_grace(run, input.at);
+    /// Whether an attempt outlasts its lease although no heartbeat names it.
+    fn is_awaited(&self, job: &Job, attempt: &Attempt, input: LeaseInput) -> bool {
+        let key = (job.id, attempt.number);
+        if !job.waits_out_outages() || attempt.award.started_at.is_none() {
+            return job.is_in_grace(attempt, input.at);
         }
         // The worker has just returned, or is about to be offline. Its next heartbeats or its silence decide.
-        let AttemptPhase::Disconnected(since) = run.phase() else { return !self.overran(key, job, &run.award, input) };
+        let AttemptPhase::Disconnected(since) = attempt.phase() else {
+            return !self.overran(key, job, &attempt.award, input);
+        };
         let may_be_outage = input.at.since(since) < millis(OUTAGE_NOTICED);
-        may_be_outage || self.in_outage.contains(&key) || job.is_in_grace(run, input.at)
+        may_be_outage || self.in_outage.contains(&key) || job.is_in_grace(attempt, input.at)
     }
 
     /// Whether this term is younger than a lease. All coordinators may have been down for longer than leases last: then
@@ -302,10 +308,10 @@ impl Leases {
     pub(super) fn renewals(&self, state: &State, now: Timestamp) -> BTreeMap<WorkerId, Vec<(Key, proto::Renewal)>> {
         let mut renewals: BTreeMap<WorkerId, Vec<(Key, proto::Renewal)>> = BTreeMap::new();
         for key in &self.unsent {
-            let run = state.job(key.0).and_then(|job| job.run(key.1));
+            let attempt = state.job(key.0).and_then(|job| job.held_attempt(key.1));
             // An offline worker is told when it is back.
-            let Some(run) = run.filter(|run| !run.is_disconnected()) else { continue };
-            let award = &run.award;
+            let Some(attempt) = attempt.filter(|it| !it.is_disconnected()) else { continue };
+            let award = &attempt.award;
             let told = renewals.entry(award.worker).or_default();
             if told.len() < RENEWALS_MAX {
                 told.push((*key, renewal(*key, award.lease_until.since(now))));
@@ -320,8 +326,8 @@ impl Leases {
     }
 }
 
-/// Whether a third of a full lease is gone. The first lease is shorter and is renewed only after the run has lasted for
-/// a moment: most runs end before, and a renewal costs a log entry and a message.
+/// Whether a third of a full lease is gone. The first lease is shorter and is renewed only after the attempt has lasted
+/// for a moment: most attempts end before, and a renewal costs a log entry and a message.
 fn is_due(award: &Award, now: Timestamp, lease: Duration) -> bool {
     let (left, first) = (award.lease_until.since(now), award.lease_until.since(award.assigned_at));
     let lasts = now.since(award.assigned_at) >= LASTING_MS || left < first * 2 / 3;
@@ -415,8 +421,10 @@ mod tests {
 
     #[test]
     fn a_short_first_lease_is_renewed_when_the_run_lasts() {
-        let reports =
-            BTreeMap::from([(WORKER, ReportedAttempts { at: Timestamp(0), seq: 1, running: BTreeSet::from([(JOB, 1)]) })]);
+        let reports = BTreeMap::from([(
+            WORKER,
+            ReportedAttempts { at: Timestamp(0), seq: 1, running: BTreeSet::from([(JOB, 1)]) },
+        )]);
         let renewed_at = |first: Duration, lease: Duration| {
             let started = Command::Started { job: JOB, attempt: 1, worker: WORKER };
             let (state, instant, mut leases) = (state(first, vec![started]), clock::instant(), Leases::default());

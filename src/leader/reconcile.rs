@@ -1,4 +1,4 @@
-//! Stops runs that the log no longer assigns to their worker.
+//! Stops attempts that the log no longer assigns to their worker.
 //!
 //! A heartbeat names the attempts that its worker runs. The leader orders the worker to stop those
 //! that the log does not hold for it (cancelled, expired, awarded to or finished by another
@@ -8,7 +8,7 @@
 //!
 //! A stop destroys work and carries no term. So the leader first confirms its leadership with a
 //! majority, and then reads a state newer than the heartbeat: otherwise a deposed leader could stop
-//! runs that its successor awarded.
+//! attempts that its successor awarded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -91,7 +91,7 @@ pub(super) fn unwanted(state: &State, worker: WorkerId, heard: &LastHeartbeat) -
         });
     }
     let is_theirs = |(job, attempt): (JobId, u32)| {
-        let held = |job: &Job| job.run(attempt).is_some_and(|run| run.award.worker == worker);
+        let held = |job: &Job| job.held_attempt(attempt).is_some_and(|it| it.award.worker == worker);
         state.job(job).is_some_and(|job| held(job) || job.has_result(attempt, worker))
     };
     let attempts: Vec<_> = heard

@@ -4,12 +4,12 @@
 //! that can not count are kept out of the log.
 //!
 //! This node may lag behind the log. So a report is refused only for reasons that can not change: an attempt keeps
-//! the worker that it was awarded to, a run that has ended does not begin again, and an ended job accepts no more
+//! the worker that it was awarded to, an attempt that has ended does not begin again, and an ended job accepts no more
 //! results. What this node does not know is decided after it has caught up: [`ReportCheck::CatchUpFirst`].
 //!
-//! A report for an existing run is always passed on, even if its lease has expired or its worker is offline: the log
-//! decides whether it still counts. A run accepts only one report, so this can not be used to fill the log with
-//! refusals.
+//! A report for an existing attempt is always passed on, even if its lease has expired or its worker is offline: the
+//! log decides whether it still counts. An attempt accepts only one report, so this can not be used to fill the log
+//! with refusals.
 
 use ciro_domain::command::{Applied, Reply};
 use ciro_domain::jobs::messages::{Complete, Fail};
@@ -87,7 +87,7 @@ fn check_attempt(state: &State, id: JobId, attempt: u32, worker: WorkerId) -> Re
     if job.state.is_final() {
         return ReportCheck::Certain(Err(Rejection::Finished { job: id, state: job.state }));
     }
-    if job.run(attempt).is_some() { ReportCheck::AskLog } else { ReportCheck::Certain(Err(stale)) }
+    if job.held_attempt(attempt).is_some() { ReportCheck::AskLog } else { ReportCheck::Certain(Err(stale)) }
 }
 
 #[cfg(test)]

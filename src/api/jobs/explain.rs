@@ -162,7 +162,7 @@ impl JobView {
             awaited: (phase == Phase::AwaitsParents).then(|| parents::awaited(state, &job)),
             chain: (phase == Phase::AwaitsChain).then(|| chain::why(state, chain, &job, now)),
             module: state.payload(id).filter(|_| pending).and_then(|payload| named_module(payload)),
-            copied: job.runs.iter().find_map(|run| Some(state.files().produced_by(id, run.attempt)?.kept_size)),
+            copied: job.attempts.iter().find_map(|it| Some(state.files().produced_by(id, it.number)?.kept_size)),
             lacks_room: on_market && room::is_short(state, &job),
             occupancy: if needs_workers { Occupancy::of(state, &job, is_offered, now) } else { Occupancy::default() },
             limit_wait,
@@ -232,11 +232,11 @@ fn explain(glance: &JobView, context: &Context) -> Explanation {
         unjudged,
         changes,
         attempts: attempts::of(job),
-        award: job.leading_attempt().map(|run| AwardBody::of(job, run)),
+        award: job.leading_attempt().map(|it| AwardBody::of(job, it)),
         winning_prices: bids::winning_prices(job),
         bids_left_out: bids::evidence(job).map_or(0, |evidence| evidence.left_out),
         bids_left_out_because: bids::evidence(job).and_then(|it| it.left_out_for).map(|why| why.describe(None)),
-        awards: (job.spec.redundancy > 1).then(|| job.runs.iter().map(|run| AwardBody::of(job, run)).collect()),
+        awards: (job.spec.redundancy > 1).then(|| job.attempts.iter().map(|it| AwardBody::of(job, it)).collect()),
         runs: RunBody::all(job, context.client.read(|state| state.is_free(job))),
         check: glance.check.clone(),
         checkpoint_warnings: ciro_bodies::checkpoints::warnings(job),
@@ -313,8 +313,8 @@ fn named_module_note(module: Digest) -> String {
 }
 
 fn why(job: &Job) -> (&'static str, String) {
-    let attempt = job.leading_attempt().map_or(job.attempt, |run| run.attempt);
-    let by = job.leading_attempt().map_or_else(String::new, |run| format!(" on worker {}", run.award.worker));
+    let attempt = job.leading_attempt().map_or(job.attempt, |it| it.number);
+    let by = job.leading_attempt().map_or_else(String::new, |it| format!(" on worker {}", it.award.worker));
     let error = job.error.as_ref().map_or_else(String::new, |error| match error.detail.is_empty() {
         true => format!(": {}", error.code),
         false => format!(": {} ({})", error.detail, error.code),

@@ -241,7 +241,7 @@ fn is_of_client(job: &Job, client: &str) -> bool {
 
 /// Whether a worker runs the job, or ran it last.
 fn runs_on(job: &Job, worker: WorkerId) -> bool {
-    let has_saved = job.paid_attempts().iter().any(|paid| paid.run.award.worker == worker);
+    let has_saved = job.paid_attempts().iter().any(|paid| paid.attempt.award.worker == worker);
     worker_of(job) == Some(worker) || has_saved || job.spec.redundancy > 1 && job.has_worker(worker)
 }
 

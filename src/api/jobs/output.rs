@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ciro_domain::files::{File, FileKey, FileRef, Owner};
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::job::Outcome;
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::workers::worker::Liveness;
 use ciro_domain::{Job, State, WorkerId};
 use ciro_mesh::fetch;
@@ -95,8 +95,8 @@ fn kept_save(job: &Job, attempt: Option<u32>) -> Option<(FileRef, WorkerId)> {
 }
 
 fn workers_with_output(job: &Job, outcome: &Outcome) -> Vec<WorkerId> {
-    let same = |run: &&Run| run.output().is_some_and(|vote| vote.output_sha256 == outcome.output_sha256);
-    let others = job.runs.iter().filter(same).map(|run| run.award.worker);
+    let same = |attempt: &&Attempt| attempt.output().is_some_and(|vote| vote.output_sha256 == outcome.output_sha256);
+    let others = job.attempts.iter().filter(same).map(|it| it.award.worker);
     std::iter::once(outcome.worker).chain(others.filter(|worker| *worker != outcome.worker)).collect()
 }
 

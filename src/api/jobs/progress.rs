@@ -7,7 +7,7 @@ use ciro_base::clock;
 use ciro_base::soft_state::{Heartbeats, Progress};
 use ciro_bodies::logs::ProgressEvent;
 use ciro_bodies::utilization::UtilizationBody;
-use ciro_domain::jobs::attempt::Run;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::{Job, JobId};
 
 use crate::access::Scope;
@@ -20,20 +20,22 @@ pub fn of(heartbeats: &Heartbeats, job: &Job) -> Option<Progress> {
 }
 
 fn said(heartbeats: &Heartbeats, job: &Job) -> Option<(u32, Progress)> {
-    let runs: Vec<_> = job.attempts_in_force().collect();
-    let of = |run: &&Run| Some((run.attempt, heartbeats.progress(run.award.worker, (job.id, run.attempt))?));
-    let (attempt, mut progress) = runs.iter().rev().find_map(of).filter(|_| !job.spec.is_judge())?;
-    if job.hides_attempt(attempt) {
+    let attempts: Vec<_> = job.attempts_in_force().collect();
+    let of = |attempt: &&Attempt| {
+        Some((attempt.number, heartbeats.progress(attempt.award.worker, (job.id, attempt.number))?))
+    };
+    let (number, mut progress) = attempts.iter().rev().find_map(of).filter(|_| !job.spec.is_judge())?;
+    if job.hides_attempt(number) {
         progress.message.clear();
     }
-    Some((attempt, progress))
+    Some((number, progress))
 }
 
 /// `None` unless the job runs, and was measured a moment ago.
 pub(super) fn utilization(heartbeats: &Heartbeats, job: &Job) -> Option<UtilizationBody> {
     job.spec.resources()?;
-    let run = job.attempts_in_force().last().filter(|_| !job.state.is_final())?;
-    let measured = heartbeats.utilization(run.award.worker, (job.id, run.attempt), clock::instant())?;
+    let attempt = job.attempts_in_force().last().filter(|_| !job.state.is_final())?;
+    let measured = heartbeats.utilization(attempt.award.worker, (job.id, attempt.number), clock::instant())?;
     Some(UtilizationBody {
         cpus: json_format::fraction(measured.millicpus),
         memory_mb: measured.memory_mb,

@@ -102,7 +102,7 @@ fn spec_for_others(job: &Job, tag: &str) -> JobSpec {
     spec.remove_extensions(JobExtension::is_of_map);
     let mut choice = spec.workers().cloned().unwrap_or_default();
     // The result also rests on the checkpoints that were paid for.
-    choice.except.extend(job.bill().iter().flat_map(|bill| &bill.lines).map(|line| line.run.award.worker));
+    choice.except.extend(job.bill().iter().flat_map(|bill| &bill.lines).map(|line| line.attempt.award.worker));
     choice.except.sort_unstable();
     choice.except.dedup();
     spec.set_extension(JobExtension::Workers(choice.into()));

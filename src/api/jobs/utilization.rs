@@ -23,7 +23,7 @@ pub(super) fn route() -> Route {
 
 async fn history(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;
-    let newest = |job: &Job| Some((worker_of(job)?, job.leading_attempt().map_or(job.attempt, |run| run.attempt)));
+    let newest = |job: &Job| Some((worker_of(job)?, job.leading_attempt().map_or(job.attempt, |it| it.number)));
     let (attempt, _) = read_any_job(&api, id, |_, job| newest(job)).await?;
     let points = attempt.map(|(worker, number)| api.context.heartbeats.utilization_history(worker, (id, number)));
     respond::json(&HistoryBody { points: points.into_iter().flatten().map(point).collect() })

@@ -62,7 +62,7 @@ fn payment_if(is_metered: bool, state: &State, job: &Job) -> proto::Payment {
 
 /// The terms on which an attempt will be paid. Token prices are fixed by the award.
 pub fn pay_terms(state: &State, job: &Job, attempt: u32) -> Option<proto::PayTerms> {
-    let declared = &state.worker(job.run(attempt)?.award.worker)?.capabilities;
+    let declared = &state.worker(job.held_attempt(attempt)?.award.worker)?.capabilities;
     let prices = job.token_prices(attempt).or_else(|| declared.model_terms(&job.spec.model()?.name).prices);
     let payout_address = declared.payout_address.map(|address| address.to_string()).unwrap_or_default();
     Some(proto::PayTerms { payout_address, token_prices: prices.map(token_prices_to_proto) })

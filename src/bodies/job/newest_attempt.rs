@@ -6,15 +6,15 @@ use ciro_domain::jobs::job::{Cause, Job};
 use crate::json_format;
 
 /// When an attempt ran and on which worker, as far as the job still records it.
-pub(super) struct Run {
+pub(super) struct NewestAttempt {
     pub worker: Option<WorkerId>,
     pub assigned_at: Option<String>,
     pub started_at: Option<String>,
 }
 
-impl Run {
+impl NewestAttempt {
     pub fn of(job: &Job) -> Self {
-        if let Some(award) = job.leading_attempt().map(|run| &run.award) {
+        if let Some(award) = job.leading_attempt().map(|it| &it.award) {
             return Self {
                 worker: Some(award.worker),
                 assigned_at: Some(json_format::time(award.assigned_at)),
@@ -35,8 +35,8 @@ impl Run {
 
 /// The worker that runs the job, or ran it last.
 pub fn worker_of(job: &Job) -> Option<WorkerId> {
-    if let Some(run) = job.leading_attempt() {
-        return Some(run.award.worker);
+    if let Some(attempt) = job.leading_attempt() {
+        return Some(attempt.award.worker);
     }
     // A pending job has no worker, even if an attempt failed before.
     if !job.state.is_final() {

@@ -15,7 +15,7 @@ pub fn job(id: JobId) -> Job {
         state: JobState::Pending,
         attempt: 0,
         failures: 0,
-        runs: Vec::new(),
+        attempts: Vec::new(),
         outcome: None,
         error: None,
         submitted_at: Timestamp(1_690_000_000_000),

@@ -4,11 +4,11 @@ use super::lots::count_waste;
 use super::{Applier, cut, give_up};
 use crate::basics::feature_level::Rule;
 use crate::command::{Rejection, Reply};
+use crate::jobs::attempt::Vote;
 use crate::jobs::attempt_end::{Decision, End, Facts, FailureKind, Next, Uses, decide, interrupted_ms, metered_ms};
 use crate::jobs::job::{Cause, JobError};
 use crate::jobs::messages::Fail;
 use crate::jobs::models::is_suspicious;
-use crate::jobs::attempt::Vote;
 use crate::workers::matching::{fits, may_win};
 use crate::workers::reputation::is_banned;
 use crate::workers::worker::WorkerState;
@@ -45,7 +45,7 @@ impl Applier<'_> {
         self.carry_out(fail.job, fail.attempt, decision)
     }
 
-    /// Ends a run of `worker` that has not failed.
+    /// Ends an attempt of `worker` that has not failed.
     pub(super) fn end_attempt(&mut self, id: JobId, attempt: u32, worker: WorkerId, end: End) -> Reply {
         self.current_attempt(id, attempt, Some(worker))?;
         if matches!(end, End::Lost { .. } | End::Replaced) {
@@ -55,9 +55,9 @@ impl Applier<'_> {
         self.carry_out(id, attempt, decision)
     }
 
-    fn decide(&self, id: JobId, attempt: u32, end: End) -> Result<Decision, Rejection> {
-        let (job, run) = self.current_attempt(id, attempt, None)?;
-        let (now, worker) = (self.state.now, run.award.worker);
+    fn decide(&self, id: JobId, number: u32, end: End) -> Result<Decision, Rejection> {
+        let (job, attempt) = self.current_attempt(id, number, None)?;
+        let (now, worker) = (self.state.now, attempt.award.worker);
         let is_believed = self.state.access().is_closed() || self.state.worker(worker).is_some_and(|it| it.is_proven());
         let repeats_early_failures = self.state.follows(Rule::RepeatEarlyFailures);
         // A worker that takes no metered jobs cannot repeat one.
@@ -68,7 +68,7 @@ impl Applier<'_> {
         };
         Ok(decide(
             job,
-            run,
+            attempt,
             end,
             &Facts { now, is_believed, repeats_early_failures, has_other_worker: &has_other_worker },
         ))
@@ -122,15 +122,15 @@ impl Applier<'_> {
             }
             Next::Award => self.change(id, |job| {
                 record(job);
-                job.runs.retain(|run| run.attempt != attempt);
+                job.attempts.retain(|it| it.number != attempt);
             }),
             Next::Vote => self.vote(id, attempt, Vote::Failure(error.unwrap_or_default()), &[]),
             Next::Fail(cause) => self.finish(id, Some(attempt), JobState::Failed, cause, |job| {
                 record(job);
-                // Without redundancy the failed run stays, since it names the worker. With redundancy it is removed,
-                // since remaining runs without a vote count as cancelled.
+                // Without redundancy the failed attempt stays, since it names the worker. With redundancy it is
+                // removed, since remaining attempts without a vote count as cancelled.
                 let is_compared = job.spec.redundancy > 1;
-                job.runs.retain(|run| run.attempt != attempt || !is_compared);
+                job.attempts.retain(|it| it.number != attempt || !is_compared);
             }),
         }
     }
@@ -148,7 +148,7 @@ impl Applier<'_> {
 
     pub(super) fn record_interrupted_time(&mut self, id: JobId, is_cut: bool) -> Result<(), Rejection> {
         let job = self.job(id)?;
-        let result = job.runs.first().and_then(|run| self.state.files.produced_by(id, run.attempt));
+        let result = job.attempts.first().and_then(|it| self.state.files.produced_by(id, it.number));
         let term = self.state.follows(Rule::KnownTime).then_some(self.position.term);
         self.record_paid_time(id, interrupted_ms(job, result.map(|it| it.duration_ms), self.state.now, term, is_cut))
     }

@@ -65,9 +65,11 @@ impl Applier<'_> {
     /// Earlier renewals were not recorded, so the whole time up to now counts, as it did then.
     fn confirm_running_jobs(&mut self) -> Result<(), Rejection> {
         let (now, term) = (self.state.now, self.position.term);
-        let running = self.state.held_attempts().filter(|(job, run)| job.needs_known_time(run));
+        let running = self.state.held_attempts().filter(|(job, attempt)| job.needs_known_time(attempt));
         for id in Vec::from_iter(running.map(|(job, _)| job.id)) {
-            self.change(id, |job| job.confirm_attempt(now, term, |_, run| now.since(run.award.started_at.unwrap_or(now))))?;
+            self.change(id, |job| {
+                job.confirm_attempt(now, term, |_, attempt| now.since(attempt.award.started_at.unwrap_or(now)))
+            })?;
         }
         Ok(())
     }

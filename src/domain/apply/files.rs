@@ -142,7 +142,7 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Lets a result wait until its output is copied from the worker. The first result of a run counts.
+    /// Lets a result wait until its output is copied from the worker. The first result of an attempt counts.
     pub(super) fn produce(&mut self, result: &Complete) -> Reply {
         let (id, attempt) = (result.job, result.attempt);
         self.current_attempt(id, attempt, Some(result.worker))?;
@@ -182,10 +182,11 @@ impl Applier<'_> {
         }
     }
 
-    /// Forgets the results of runs that have ended.
+    /// Forgets the results of attempts that have ended.
     pub(super) fn drop_produced(&mut self, id: JobId) {
         let waiting = self.state.files.produced.after(Some((id, 0))).map(|(key, _)| *key);
-        let has_ended = |(_, attempt): &(JobId, u32)| self.job(id).ok().and_then(|job| job.run(*attempt)).is_none();
+        let has_ended =
+            |(_, attempt): &(JobId, u32)| self.job(id).ok().and_then(|job| job.held_attempt(*attempt)).is_none();
         let ended: Vec<(JobId, u32)> = waiting.take_while(|(job, _)| *job == id).filter(has_ended).collect();
         ended.iter().for_each(|key| drop(self.state.files.produced.remove(key)));
     }

@@ -1,7 +1,7 @@
 //! Commands on jobs: submission, award, attempts, end.
 //!
-//! Every message about an attempt carries its number. [`Applier::current_attempt`] rejects those about attempts that are
-//! not in force.
+//! Every message about an attempt carries its number. [`Applier::current_attempt`] rejects those about attempts that
+//! are not in force.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use crate::basics::ids::{Digest, JobId, Price, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::command::{Applied, Rejection, Reply};
 use crate::files::RATE_MIN;
+use crate::jobs::attempt::{Attempt, AttemptVote, Vote};
 use crate::jobs::attempt_end::End;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
 use crate::jobs::messages::{Complete, Submit};
 use crate::jobs::phase::Phase;
-use crate::jobs::attempt::{Run, AttemptVote, Vote};
 use crate::journal::Event;
 use crate::market::auction::{PackedEvidence, verify};
 use crate::market::fair_queueing::{Owner, share};
@@ -152,7 +152,7 @@ impl Applier<'_> {
             state: JobState::Pending,
             attempt: 0,
             failures: 0,
-            runs: Vec::new(),
+            attempts: Vec::new(),
             outcome: None,
             error: None,
             submitted_at: now,
@@ -241,9 +241,9 @@ impl Applier<'_> {
         self.choose_start(id, attempt, worker)?;
         self.transition(id, Some(attempt), Cause::Awarded, |job| {
             job.attempt = attempt;
-            // Most jobs never have a second run.
-            job.runs.reserve_exact(1);
-            job.runs.push(Run { attempt, award, voting });
+            // Most jobs never have a second attempt.
+            job.attempts.reserve_exact(1);
+            job.attempts.push(Attempt { number: attempt, award, voting });
             job.spec.change_checking(|checking| checking.lot = lot);
             job.spec.meter_by_default(is_billed_by_time);
             job.record_payee(worker, address);
@@ -284,29 +284,29 @@ impl Applier<'_> {
         misfits(&job.spec, worker, None).first().map_or(Ok(()), |misfit| Err(misfit.to_string()))
     }
 
-    pub(super) fn started(&mut self, id: JobId, attempt: u32, worker: WorkerId) -> Reply {
-        let (_, run) = self.current_attempt(id, attempt, Some(worker))?;
-        if run.award.started_at.is_some() {
+    pub(super) fn started(&mut self, id: JobId, number: u32, worker: WorkerId) -> Reply {
+        let (_, attempt) = self.current_attempt(id, number, Some(worker))?;
+        if attempt.award.started_at.is_some() {
             return Ok(Applied::Unchanged);
         }
         let now = self.state.now;
-        self.transition(id, Some(attempt), Cause::Started, |job| {
-            start(job, attempt, now);
+        self.transition(id, Some(number), Cause::Started, |job| {
+            start(job, number, now);
             job.state = job.state_of_attempts();
         })
     }
 
     /// Extends a lease. It is never shortened: a renewal that was delayed must not undo a later one.
-    pub(super) fn renew(&mut self, id: JobId, attempt: u32, lease_ms: u64) -> Reply {
-        self.current_attempt(id, attempt, None)?;
+    pub(super) fn renew(&mut self, id: JobId, number: u32, lease_ms: u64) -> Reply {
+        self.current_attempt(id, number, None)?;
         let (now, term) = (self.state.now, self.position.term);
         let until = now.after_ms(lease_ms);
         let keeps_time = self.state.follows(Rule::KnownTime);
         self.change(id, |job| {
             if keeps_time {
-                job.confirm_attempt(now, term, |job, run| job.known_ms(run, now, term));
+                job.confirm_attempt(now, term, |job, attempt| job.known_ms(attempt, now, term));
             }
-            if let Some(award) = award_of(job, attempt) {
+            if let Some(award) = award_of(job, number) {
                 award.lease_until = award.lease_until.max(until);
             }
         })
@@ -346,19 +346,21 @@ impl Applier<'_> {
         if is_copied { self.produce(complete) } else { self.accept_result(complete) }
     }
 
-    /// The time at which a run would have ended without outages, and without the transfers of its files on the slowest link.
-    pub(super) fn without_delays(&self, job: &Job, run: &Run, output_size: u64, end: Timestamp) -> Timestamp {
+    /// The time at which an attempt would have ended without outages, and without the transfers of its files on the
+    /// slowest link.
+    pub(super) fn without_delays(&self, job: &Job, attempt: &Attempt, output_size: u64, end: Timestamp) -> Timestamp {
         let is_excused = self.state.follows(Rule::OutageIsNotLate);
-        let end = Timestamp(end.0.saturating_sub(if is_excused { job.disconnected_ms(run.attempt, end) } else { 0 }));
+        let end =
+            Timestamp(end.0.saturating_sub(if is_excused { job.disconnected_ms(attempt.number, end) } else { 0 }));
         let transfers_ms = job.spec.download_ms().saturating_add(output_size / RATE_MIN);
         if self.state.level >= EXTENSIONS { Timestamp(end.0.saturating_sub(transfers_ms)) } else { end }
     }
 
     pub(super) fn accept_result(&mut self, complete: &Complete) -> Reply {
         let id = complete.job;
-        let (job, run) = self.current_attempt(id, complete.attempt, Some(complete.worker))?;
-        let ended_at = self.without_delays(job, run, complete.kept_size, self.state.now);
-        let (compared, late) = (job.spec.redundancy > 1, is_late(&run.award, ended_at));
+        let (job, attempt) = self.current_attempt(id, complete.attempt, Some(complete.worker))?;
+        let ended_at = self.without_delays(job, attempt, complete.kept_size, self.state.now);
+        let (compared, late) = (job.spec.redundancy > 1, is_late(&attempt.award, ended_at));
         let outcome = Outcome {
             attempt: complete.attempt,
             worker: complete.worker,
@@ -377,7 +379,7 @@ impl Applier<'_> {
         let to_blame = self.workers_at_fault(job, complete.worker);
         let lot = job.lot();
         let now = self.state.now;
-        if job.hourly_part(run).is_some() {
+        if job.hourly_part(attempt).is_some() {
             self.change(id, |job| job.record_hourly_time(complete.attempt, complete.duration_ms, now))?;
         }
         self.reconnect_attempt(id, complete.attempt)?;
@@ -427,23 +429,23 @@ impl Applier<'_> {
         self.state.jobs.get(&id).map(Arc::as_ref).ok_or(Rejection::UnknownJob(id))
     }
 
-    /// The job and its run `attempt`, if that is in force and, when given, `worker` holds it.
+    /// The job and its attempt with this number, if that is in force and, when given, `worker` holds it.
     pub(super) fn current_attempt(
         &self,
         id: JobId,
-        attempt: u32,
+        number: u32,
         worker: Option<WorkerId>,
-    ) -> Result<(&Job, &Run), Rejection> {
+    ) -> Result<(&Job, &Attempt), Rejection> {
         let job = self.job(id)?;
         if job.state.is_final() {
             return Err(Rejection::Finished { job: id, state: job.state });
         }
         // A pending job is waiting for its next attempt.
         let current = if job.state == JobState::Pending { next_attempt(job) } else { job.attempt };
-        let run = job.run(attempt).ok_or(Rejection::StaleAttempt { job: id, sent: attempt, current })?;
+        let attempt = job.held_attempt(number).ok_or(Rejection::StaleAttempt { job: id, sent: number, current })?;
         match worker {
-            Some(worker) if worker != run.award.worker => Err(Rejection::WrongWorker { job: id, worker }),
-            _ => Ok((job, run)),
+            Some(worker) if worker != attempt.award.worker => Err(Rejection::WrongWorker { job: id, worker }),
+            _ => Ok((job, attempt)),
         }
     }
 }
@@ -465,7 +467,7 @@ fn next_attempt(job: &Job) -> u32 {
 }
 
 fn award_of(job: &mut Job, attempt: u32) -> Option<&mut Award> {
-    job.runs.iter_mut().find(|run| run.attempt == attempt).map(|run| &mut run.award)
+    job.attempts.iter_mut().find(|it| it.number == attempt).map(|it| &mut it.award)
 }
 
 pub(super) fn start(job: &mut Job, attempt: u32, now: Timestamp) {

@@ -97,11 +97,11 @@ impl Applier<'_> {
 
     fn deliver_result(&mut self, id: JobId, report: LotReport) -> Step {
         let job = self.job(id)?;
-        let Some((run, outcome)) = job.runs.first().zip(job.held_result().cloned()) else { return Ok(()) };
+        let Some((attempt, outcome)) = job.attempts.first().zip(job.held_result().cloned()) else { return Ok(()) };
         let key = job.output_key(outcome.output_sha256);
         let source = job.source;
         if report.has_passed {
-            self.rate(outcome.worker, id, self.fact_of_accepted(id, run));
+            self.rate(outcome.worker, id, self.fact_of_accepted(id, attempt));
         }
         match self.state.ballots.get(&(id, key.sha256)).cloned() {
             Some(output) => drop(self.state.outputs.insert(id, output)),
@@ -109,7 +109,7 @@ impl Applier<'_> {
         }
         self.meter(id, outcome.duration_ms)?;
         self.finish(id, Some(outcome.attempt), JobState::Completed, Cause::Completed, |job| {
-            job.runs.iter_mut().for_each(|run| run.voting = None);
+            job.attempts.iter_mut().for_each(|it| it.voting = None);
             job.error = None;
             job.outcome = Some(outcome);
             job.spec.change_checking(|checking| checking.report = Some(report));

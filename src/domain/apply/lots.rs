@@ -9,10 +9,10 @@ use crate::basics::feature_level::Rule;
 use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::command::{Applied, Rejection, Reply};
 use crate::files::FileRef;
+use crate::jobs::attempt::Vote;
 use crate::jobs::attempt_end::End;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, Job, JobError, JobSpec, JobState, Outcome};
-use crate::jobs::attempt::Vote;
 use crate::trust::check::{CheckOf, Checking, NOT_REPEATABLE};
 use crate::trust::lots::trials::Trials;
 use crate::trust::lots::{Batch, BatchId, Lot, LotCommand, LotId, batch_id};
@@ -141,13 +141,14 @@ impl Applier<'_> {
         id
     }
 
-    /// Moves the runs of a lot into one of their own, whose sample is drawn when they have ended. If the client cannot pay
-    /// for that sample, the jobs go to other workers instead.
+    /// Moves the attempts of a lot into one of their own, whose sample is drawn when they have ended. If the client
+    /// cannot pay for that sample, the jobs go to other workers instead.
     fn split_lot(&mut self, id: LotId) -> Result<(), Rejection> {
         let lot = Arc::clone(self.lot(id)?);
-        let runs: Vec<(JobId, u32)> = self.state.running_in(id).map(|job| (job.id, job.runs[0].attempt)).collect();
+        let attempts: Vec<(JobId, u32)> =
+            self.state.running_in(id).map(|job| (job.id, job.attempts[0].number)).collect();
         let [held, running] =
-            [self.state.held_count_in(id), runs.len()].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
+            [self.state.held_count_in(id), attempts.len()].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         let Some(batch) = self.state.lots.batch(lot.batch).filter(|_| held > 0 && running > 0).cloned() else {
             return Ok(());
         };
@@ -157,14 +158,14 @@ impl Applier<'_> {
         self.change_batch(lot.batch, |batch| batch.used -= u64::from(unused));
         let (needed, sample) = (batch.checks_for(running), running.min(batch.check.sample_size()));
         if u64::from(needed) > batch.budget_left() + u64::from(unused) || u64::from(sample) > self.payable_results(id) {
-            return runs
+            return attempts
                 .into_iter()
                 .try_for_each(|(job, attempt)| self.end_attempt(job, attempt, lot.worker, End::Returned).map(drop));
         }
         let (new, now) = (self.add_lot(lot.batch, lot.worker), self.state.now);
         self.change_lot(new, |lot| (lot.awards, lot.active_at) = (running, now));
         self.reserve_checks(new, needed)?;
-        for (job, _) in runs {
+        for (job, _) in attempts {
             self.change(job, |job| job.spec.change_checking(|checking| checking.lot = Some(new)))?;
             self.fund_checks(job, new);
         }
@@ -200,7 +201,7 @@ impl Applier<'_> {
     /// Fails a job that strangers have had often enough, if no trusted worker can run it. It keeps its last error.
     pub(super) fn fail_if_uncheckable(&mut self, id: JobId) -> Option<Reply> {
         let job = self.state.job(id).filter(|job| self.state.follows(Rule::EarlyChecks) && !job.state.is_final())?;
-        let is_stuck = job.runs.is_empty() && job.spec.checking()?.needs_trusted && !self.has_trusted_fallback(job);
+        let is_stuck = job.attempts.is_empty() && job.spec.checking()?.needs_trusted && !self.has_trusted_fallback(job);
         is_stuck.then(|| self.finish(id, None, JobState::Failed, Cause::Failed, |_| {}))
     }
 
@@ -216,7 +217,7 @@ impl Applier<'_> {
     fn stop_job(&mut self, id: JobId) -> Reply {
         let job = self.job(id)?;
         let batch = job.spec.checking().and_then(|checking| self.state.lots.batch(checking.batch));
-        if job.state.is_final() || !job.runs.is_empty() || !batch.is_some_and(|batch| batch.is_stopped) {
+        if job.state.is_final() || !job.attempts.is_empty() || !batch.is_some_and(|batch| batch.is_stopped) {
             return Ok(Applied::Unchanged);
         }
         let error = self.not_repeatable();

@@ -30,12 +30,12 @@ impl Applier<'_> {
     }
 
     /// Binds a streamed job to the attempt that its client reads.
-    pub(super) fn note_streamed(&mut self, id: JobId, attempt: u32) -> Reply {
-        let (job, run) = self.current_attempt(id, attempt, None)?;
+    pub(super) fn note_streamed(&mut self, id: JobId, number: u32) -> Reply {
+        let (job, attempt) = self.current_attempt(id, number, None)?;
         if !job.spec.can_be_streamed() {
             return Err(Rejection::Invalid(format!("job {id} cannot be streamed")));
         }
-        self.started(id, attempt, run.award.worker)?;
+        self.started(id, number, attempt.award.worker)?;
         self.change(id, |job| job.spec.set_extension(JobExtension::Streamed))
     }
 

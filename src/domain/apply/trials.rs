@@ -38,7 +38,7 @@ impl Applier<'_> {
             return false;
         }
         let mut others = self.state.index.lots.jobs_of(id).filter_map(|other| self.state.job(other));
-        let Some(waiting) = others.find(|other| other.id != job.id && other.runs.is_empty()) else { return false };
+        let Some(waiting) = others.find(|other| other.id != job.id && other.attempts.is_empty()) else { return false };
         let mut strangers = self.state.workers().filter(|worker| !worker.standing.is_trusted);
         strangers
             .any(|worker| state_without_load(worker) == WorkerState::Online && may_win(&waiting.spec, worker, None))

@@ -22,18 +22,18 @@ impl Applier<'_> {
         Ok(is_new)
     }
 
-    /// The runs that the worker got as a trusted one go to others, unless any stranger could have had them.
+    /// The attempts that the worker got as a trusted one go to others, unless any stranger could have had them.
     pub(super) fn distrust_worker(&mut self, id: WorkerId) -> bool {
         let was_trusted = self.state.trust.trusted.remove(&id).is_some();
         self.note_standing(id);
         for job in self.held_by(id) {
             let Some((known, worker)) = self.state.job(job).zip(self.state.worker(id)) else { continue };
-            let Some(attempt) = known.attempt_of(id).map(|run| run.attempt) else { continue };
+            let Some(attempt) = known.attempt_of(id).map(|it| it.number) else { continue };
             if !known.was_trusted(attempt) {
                 continue;
             }
             let needs_trust = known.spec.check().is_some() || known.spec.objection_to(worker).is_some();
-            // Neither step can fail, since the job has this run.
+            // Neither step can fail, since the job has this attempt.
             let level = self.state.level;
             drop(self.change(job, |job| job.set_trusted(attempt, false, level)));
             if needs_trust {
@@ -50,8 +50,8 @@ impl Applier<'_> {
         }
         self.distrust_worker(id);
         for job in self.held_by(id) {
-            if let Some(run) = self.state.job(job).and_then(|job| job.attempt_of(id)) {
-                drop(self.end_attempt(job, run.attempt, id, End::Returned));
+            if let Some(attempt) = self.state.job(job).and_then(|job| job.attempt_of(id)) {
+                drop(self.end_attempt(job, attempt.number, id, End::Returned));
             }
         }
         if self.state.workers.contains(&id) {

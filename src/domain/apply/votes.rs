@@ -1,7 +1,7 @@
 //! Votes on the result of a job with redundancy.
 //!
 //! Workers that voted with the majority are rated as if they had run the job alone; workers that voted for another
-//! output are rated for a wrong result. Runs without a vote at the decision are not rated, nor are the votes of a
+//! output are rated for a wrong result. Attempts without a vote at the decision are not rated, nor are the votes of a
 //! round without a majority, since nobody knows which result was right.
 
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use crate::basics::feature_level::MARKET;
 use crate::basics::ids::{Digest, JobId};
 use crate::basics::time::Timestamp;
 use crate::command::{Applied, Reply};
+use crate::jobs::attempt::{Attempt, EXTRA_ATTEMPTS_MAX, Tally, Vote};
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, Job, JobError, JobState};
 use crate::jobs::retry_delay::retry_delay_ms;
-use crate::jobs::attempt::{EXTRA_ATTEMPTS_MAX, Run, Tally, Vote};
 use crate::workers::matching::may_win;
 use crate::workers::reputation::{Fact, is_banned, is_late};
 use crate::workers::worker::{Liveness, Worker};
 
 impl Applier<'_> {
-    /// Records the vote of a run, and decides the job if possible. `output` has the bytes of an inline output.
+    /// Records the vote of an attempt, and decides the job if possible. `output` has the bytes of an inline output.
     pub(super) fn vote(&mut self, id: JobId, attempt: u32, vote: Vote, output: &[u8]) -> Reply {
         self.record_vote(id, attempt, Cause::Voted, vote, output)?;
         self.count_votes(id, Some(attempt))
@@ -65,7 +65,7 @@ impl Applier<'_> {
         }
     }
 
-    /// The workers that could still get a run in the job's round.
+    /// The workers that could still get an attempt in the job's round.
     fn voters_left(&self, job: &Job) -> impl Iterator<Item = &Arc<Worker>> {
         let takes_jobs = |worker: &&Arc<Worker>| {
             worker.verdict == Liveness::Online && !worker.draining && !is_banned(worker, self.state.now)
@@ -74,7 +74,7 @@ impl Applier<'_> {
     }
 
     /// Ends a round that has found no worker for a long time. From feature level 4 on it continues while it waits for a
-    /// proven worker that is only busy, and its votes count if they waited for a trusted run that has failed.
+    /// proven worker that is only busy, and its votes count if they waited for a trusted attempt that has failed.
     pub(super) fn end_stalled_round(&mut self, id: JobId) -> Reply {
         let job = self.job(id)?;
         let now = self.state.now;
@@ -82,7 +82,7 @@ impl Applier<'_> {
         match job.tally() {
             _ if self.state.level < MARKET => self.end_round_undecided(id),
             Tally::Agreed(_) | Tally::Fails(_) => {
-                self.count_votes(id, job.runs.iter().rfind(|run| run.vote().is_some()).map(|run| run.attempt))
+                self.count_votes(id, job.attempts.iter().rfind(|it| it.vote().is_some()).map(|it| it.number))
             }
             _ if job.needs_attempt() && self.voters_left(job).any(is_busy) => {
                 self.change(id, |job| job.next_attempt_at = now)
@@ -94,42 +94,42 @@ impl Applier<'_> {
     /// Completes a job with the output that the majority delivered.
     fn accept_majority(&mut self, id: JobId, digest: Digest) -> Reply {
         let job = self.job(id)?;
-        let votes: Vec<Run> = job.runs.iter().filter(|run| run.output().is_some()).cloned().collect();
-        let agreed = |run: &&Run| run.output().is_some_and(|vote| vote.output_sha256 == digest);
+        let votes: Vec<Attempt> = job.attempts.iter().filter(|it| it.output().is_some()).cloned().collect();
+        let agreed = |attempt: &&Attempt| attempt.output().is_some_and(|vote| vote.output_sha256 == digest);
         // Prefer a result with an inline output: if only workers have the output, its size is not verified.
-        let here = |run: &&Run| agreed(run) && run.output().is_some_and(|vote| !vote.kept);
+        let here = |attempt: &&Attempt| agreed(attempt) && attempt.output().is_some_and(|vote| !vote.kept);
         let first = votes.iter().find(here).or_else(|| most_agreed(votes.iter().filter(agreed)));
-        let (attempt, outcome) = (first.map(|run| run.attempt), first.and_then(Run::output).cloned());
+        let (number, outcome) = (first.map(|it| it.number), first.and_then(Attempt::output).cloned());
         let output = self.state.ballots.get(&(id, digest)).cloned();
         if let Some(output) = output {
             self.state.outputs.insert(id, output);
         }
-        let reply = self.finish(id, attempt, JobState::Completed, Cause::Completed, |job| {
+        let reply = self.finish(id, number, JobState::Completed, Cause::Completed, |job| {
             job.error = None;
             job.outcome = outcome;
         })?;
-        for run in &votes {
-            self.judge_vote(id, run, agreed(&run));
+        for attempt in &votes {
+            self.judge_vote(id, attempt, agreed(&attempt));
         }
         Ok(reply)
     }
 
-    fn judge_vote(&mut self, id: JobId, run: &Run, agrees: bool) {
-        let worker = run.award.worker;
+    fn judge_vote(&mut self, id: JobId, attempt: &Attempt, agrees: bool) {
+        let worker = attempt.award.worker;
 
         self.change_worker(worker, |worker| {
             let counter = if agrees { &mut worker.completed } else { &mut worker.failed };
             *counter = counter.saturating_add(1);
         });
-        self.rate(worker, id, if agrees { self.fact_of_accepted(id, run) } else { Fact::WrongResult });
+        self.rate(worker, id, if agrees { self.fact_of_accepted(id, attempt) } else { Fact::WrongResult });
     }
 
     /// Whether an accepted vote came in time.
-    pub(super) fn fact_of_accepted(&self, id: JobId, run: &Run) -> Fact {
-        let copied = run.output().filter(|vote| vote.kept).map_or(0, |vote| vote.output_size);
-        let voted_at = run.voted_at().unwrap_or_default();
-        let voted_at = self.job(id).map_or(voted_at, |job| self.without_delays(job, run, copied, voted_at));
-        if is_late(&run.award, voted_at) { Fact::Late } else { Fact::Completed }
+    pub(super) fn fact_of_accepted(&self, id: JobId, attempt: &Attempt) -> Fact {
+        let copied = attempt.output().filter(|vote| vote.kept).map_or(0, |vote| vote.output_size);
+        let voted_at = attempt.voted_at().unwrap_or_default();
+        let voted_at = self.job(id).map_or(voted_at, |job| self.without_delays(job, attempt, copied, voted_at));
+        if is_late(&attempt.award, voted_at) { Fact::Late } else { Fact::Completed }
     }
 
     /// Ends a round without a majority: the next round follows, or the job fails.
@@ -166,16 +166,16 @@ impl Applier<'_> {
     }
 }
 
-fn cast(job: &mut Job, attempt: u32, vote: Vote, now: Timestamp) {
-    let run = job.runs.iter_mut().find(|run| run.attempt == attempt);
-    if let Some(voting) = run.map(|run| run.voting.get_or_insert_default()) {
+fn cast(job: &mut Job, number: u32, vote: Vote, now: Timestamp) {
+    let attempt = job.attempts.iter_mut().find(|it| it.number == number);
+    if let Some(voting) = attempt.map(|it| it.voting.get_or_insert_default()) {
         voting.vote = Some(vote);
         voting.waits_since = Some(now);
     }
 }
 
 fn no_quorum(job: &Job) -> JobError {
-    let votes = job.runs.iter().filter(|run| run.vote().is_some()).count();
+    let votes = job.attempts.iter().filter(|it| it.vote().is_some()).count();
     let (wanted, asked) = (job.quorum(), job.attempts_max());
     let why = match job.tally() {
         Tally::Open => "and nobody was found to go on",
@@ -185,10 +185,10 @@ fn no_quorum(job: &Job) -> JobError {
     JobError { code: "no_quorum".to_owned(), detail }
 }
 
-/// The first run that reports the most common output size.
-fn most_agreed<'a>(runs: impl Iterator<Item = &'a Run> + Clone) -> Option<&'a Run> {
-    let size = |run: &Run| run.output().map(|vote| vote.output_size);
-    let named = |wanted: &Run| runs.clone().filter(|run| size(run) == size(wanted)).count();
-    let most = runs.clone().map(named).max()?;
-    runs.clone().find(|run| named(run) == most)
+/// The first attempt that reports the most common output size.
+fn most_agreed<'a>(attempts: impl Iterator<Item = &'a Attempt> + Clone) -> Option<&'a Attempt> {
+    let size = |attempt: &Attempt| attempt.output().map(|vote| vote.output_size);
+    let named = |wanted: &Attempt| attempts.clone().filter(|it| size(it) == size(wanted)).count();
+    let most = attempts.clone().map(named).max()?;
+    attempts.clone().find(|it| named(it) == most)
 }

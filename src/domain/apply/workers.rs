@@ -167,7 +167,7 @@ impl Applier<'_> {
         let state = &self.state;
         let last = state.worker(id).and_then(|worker| worker.changes.last());
         last.is_some_and(|last| last.fact == Fact::Lost && state.now.since(last.at) < SAME_LOSS_MS)
-            && state.job(job).is_some_and(|job| job.attempt_of(id).is_some_and(|run| state.could_wait(job, &run.award)))
+            && state.job(job).is_some_and(|job| job.attempt_of(id).is_some_and(|it| state.could_wait(job, &it.award)))
     }
 
     pub(super) fn rate(&mut self, id: WorkerId, job: JobId, fact: Fact) {
@@ -222,11 +222,11 @@ impl Applier<'_> {
         Ok(Applied::Worker { worker: id })
     }
 
-    /// Offers all jobs of a worker to others. Runs that it had started become disconnected, or are lost if the
+    /// Offers all jobs of a worker to others. Attempts that it had started become disconnected, or are lost if the
     /// worker is gone `for_good`.
     fn hand_back(&mut self, id: WorkerId, why: &str, for_good: bool) -> Result<(), Rejection> {
         for job in self.held_by(id) {
-            let held = self.job(job)?.attempt_of(id).map(|run| (run.attempt, run.award.started_at.is_some()));
+            let held = self.job(job)?.attempt_of(id).map(|it| (it.number, it.award.started_at.is_some()));
             let Some((attempt, begun)) = held else { continue };
             let error = JobError { code: LOST.to_owned(), detail: format!("worker {id} is gone: {why}") };
             if begun && !for_good {
@@ -238,10 +238,10 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Continues the disconnected runs of a worker that is back.
+    /// Continues the disconnected attempts of a worker that is back.
     fn take_back(&mut self, id: WorkerId) -> Result<(), Rejection> {
         for job in self.held_by(id) {
-            if let Some(attempt) = self.job(job)?.attempt_of(id).map(|run| run.attempt) {
+            if let Some(attempt) = self.job(job)?.attempt_of(id).map(|it| it.number) {
                 self.reconnect_attempt(job, attempt)?;
             }
         }

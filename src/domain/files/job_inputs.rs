@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{FileKey, RATE_MIN};
 use crate::basics::ids::Digest;
+use crate::jobs::attempt::Attempt;
 use crate::jobs::container::pull_secs;
 use crate::jobs::dependencies::OutputsOf;
 use crate::jobs::job::{Job, JobSpec};
-use crate::jobs::attempt::Run;
 
 /// The URI of an input that is a stored file, and its scheme.
 pub const URI: &str = "ciro:";
@@ -127,7 +127,8 @@ impl JobSpec {
 impl Job {
     /// The files that must stay while the job is unfinished: inputs, checkpoints, and outputs that runs have voted for.
     pub(crate) fn needed_files(&self) -> impl Iterator<Item = FileKey> {
-        let votes = self.runs.iter().filter_map(Run::output).filter(|vote| vote.kept).map(|vote| vote.output_sha256);
+        let votes =
+            self.attempts.iter().filter_map(Attempt::output).filter(|vote| vote.kept).map(|vote| vote.output_sha256);
         let saved = self.held_checkpoints().chain(self.spec.resume_from()).chain(self.files_of_last_saves());
         let inputs = self.spec.input_files().chain(saved).map(|file| FileKey::of(self.source, file.sha256));
         inputs.chain(votes.map(|sha256| self.output_key(sha256)))

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //!
-//! * Only the newest run saves, and its saves count in the order of their numbers.
+//! * Only the newest attempt saves, and its saves count in the order of their numbers.
 //! * The checkpoint that the next attempt starts from is stored. [`history`] says which others are.
 //! * All attempts together are owed at most `max_price`, and belong to at most [`PAYEES_MAX`] workers.
 //! * A job that is not resumable gets no award after its first checkpoint.
@@ -16,10 +16,10 @@ mod warnings;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{Copies, FileRef};
+use crate::jobs::attempt::Attempt;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Cause;
 use crate::jobs::project_run::Unsaved;
-use crate::jobs::attempt::Run;
 use crate::money::bill::by_worker;
 use crate::money::metering::{bought_ms, charge};
 use crate::{Job, JobId, JobSpec, Price, Timestamp, WorkerId};
@@ -103,10 +103,10 @@ pub struct Checkpoint {
     pub is_suspect: bool,
 }
 
-/// A run, without the evidence of its award, and the time that it is paid for.
+/// An attempt, without the evidence of its award, and the time that it is paid for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PaidAttempt {
-    pub run: Run,
+    pub attempt: Attempt,
     pub used_ms: u64,
 }
 
@@ -172,14 +172,15 @@ impl Job {
         self.spec.saving().map_or(&[], |saving| &saving.paid)
     }
 
-    /// How long a run may last: the timeout, or less if earlier attempts have used a part of `max_price`. The rest
+    /// How long an attempt may last: the timeout, or less if earlier attempts have used a part of `max_price`. The rest
     /// must also pay the fixed part of the bid.
-    pub fn time_limit_ms(&self, run: &Run) -> u64 {
-        let earlier = self.saved_lines().filter(|line| line.run.attempt < run.attempt);
+    pub fn time_limit_ms(&self, attempt: &Attempt) -> u64 {
+        let earlier = self.saved_lines().filter(|line| line.attempt.number < attempt.number);
         let spent: Price = earlier.map(|line| line.amount).sum();
         let left = self.spec.max_price.map_or(u128::MAX, |most| most.0.saturating_sub(spent.0));
-        let hourly = self.hourly_part(run).filter(|_| self.spec.saves()).map_or(run.award.price, |part| part.amount);
-        bought_ms(hourly, Price(left).minus(run.award.price.minus(hourly)), self.spec.timeout_secs)
+        let hourly =
+            self.hourly_part(attempt).filter(|_| self.spec.saves()).map_or(attempt.award.price, |part| part.amount);
+        bought_ms(hourly, Price(left).minus(attempt.award.price.minus(hourly)), self.spec.timeout_secs)
     }
 
     /// Why the job can pay for no further attempt, if so.
@@ -187,7 +188,7 @@ impl Job {
         let last = self.paid_attempts().last()?;
         let shares = by_worker(self.saved_lines());
         let spent: Price = shares.values().copied().sum();
-        let second = charge(last.run.award.price, 1_000, self.spec.timeout_secs);
+        let second = charge(last.attempt.award.price, 1_000, self.spec.timeout_secs);
         if self.spec.max_price.is_some_and(|most| most.0.saturating_sub(spent.0) < second.0) {
             Some(MAX_PRICE_USED)
         } else if shares.values().filter(|amount| amount.0 > 0).count() >= PAYEES_MAX {
@@ -206,10 +207,10 @@ impl Job {
         self.spec.checkpoints().last().is_some_and(|checkpoint| checkpoint.attempt == attempt)
     }
 
-    /// Whether the last save of the run in force has failed.
+    /// Whether the last save of the attempt in force has failed.
     pub fn has_failed_to_save(&self) -> bool {
         let failure = self.spec.save_notes().and_then(|notes| notes.failure.as_ref());
-        failure.is_some_and(|failure| self.attempts_in_force().any(|run| run.attempt == failure.of.0))
+        failure.is_some_and(|failure| self.attempts_in_force().any(|it| it.number == failure.of.0))
     }
 
     /// Whether the checkpoint is new.
@@ -222,8 +223,8 @@ impl Job {
         Ok(is_current && self.spec.start_checkpoint() != Some(save.file))
     }
 
-    /// Whether a save with this number comes after the newest checkpoint. A run that a cancel or the deadline has ended
-    /// may still store its last ones.
+    /// Whether a save with this number comes after the newest checkpoint. An attempt that a cancel or the deadline has
+    /// ended may still store its last ones.
     ///
     /// # Errors
     ///
@@ -238,10 +239,10 @@ impl Job {
         let every_ms = u64::from(self.spec.save_every_secs().ok_or("the job has no checkpoints")?) * 1_000;
         let is_interrupted =
             self.history.last().is_some_and(|line| matches!(line.cause, Cause::Cancelled | Cause::DeadlinePassed));
-        let run = self.runs.last().filter(|run| (run.attempt, run.award.worker) == (attempt, worker));
-        let run = run.filter(|_| !self.state.is_final() || is_interrupted).ok_or(ATTEMPT_ENDED)?;
+        let current = self.attempts.last().filter(|it| (it.number, it.award.worker) == (attempt, worker));
+        let current = current.filter(|_| !self.state.is_final() || is_interrupted).ok_or(ATTEMPT_ENDED)?;
         // Half the interval leaves room for a log whose clock has stood still.
-        let allowed = self.finished_at.unwrap_or(now).since(run.award.assigned_at) / (every_ms / 2) + EXTRA_SAVES;
+        let allowed = self.finished_at.unwrap_or(now).since(current.award.assigned_at) / (every_ms / 2) + EXTRA_SAVES;
         if u64::from(number) > allowed {
             return Err("the attempt saves too often");
         }

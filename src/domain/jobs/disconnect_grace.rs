@@ -1,19 +1,19 @@
-//! How long a job waits for a worker that went offline during its run.
+//! How long a job waits for a worker that went offline during its attempt.
 //!
-//! A break of the network must not cost more work than it saves time. So the grace grows with the age of the run, and
-//! a young run has none. The leader keeps to it when it offers jobs and ends leases. The log does not depend on it.
-//! A run that no other worker could take over [waits longer](crate::jobs::outage_wait).
+//! A break of the network must not cost more work than it saves time. So the grace grows with the age of the attempt,
+//! and a young attempt has none. The leader keeps to it when it offers jobs and ends leases. The log does not depend on
+//! it. An attempt that no other worker could take over [waits longer](crate::jobs::outage_wait).
 
+use super::attempt::Attempt;
 use super::job::Job;
 use super::phase::AttemptPhase;
-use super::attempt::Run;
 use crate::basics::ids::WorkerId;
 use crate::basics::time::Timestamp;
 
 /// Longest grace that a job may set, in seconds.
 pub const GRACE_MAX_SECS: u32 = 86_400;
 
-/// The default grace: none below this age of the run, else a share of the age within bounds.
+/// The default grace: none below this age of the attempt, else a share of the age within bounds.
 const YOUNG_MS: u64 = 20_000;
 const AGE_SHARE: u64 = 4;
 const DEFAULT_MIN_MS: u64 = 15_000;
@@ -24,28 +24,29 @@ fn default_ms(age_ms: u64) -> u64 {
 }
 
 impl Job {
-    /// When the grace of a run ends. `None` if the run is not disconnected.
-    pub fn grace_until(&self, run: &Run) -> Option<Timestamp> {
-        let AttemptPhase::Disconnected(since) = run.phase() else { return None };
-        let age_ms = since.since(run.award.started_at?);
+    /// When the grace of an attempt ends. `None` if the attempt is not disconnected.
+    pub fn grace_until(&self, attempt: &Attempt) -> Option<Timestamp> {
+        let AttemptPhase::Disconnected(since) = attempt.phase() else { return None };
+        let age_ms = since.since(attempt.award.started_at?);
         Some(
             since
                 .after_ms(self.spec.disconnect_grace_secs().map_or(default_ms(age_ms), |secs| u64::from(secs) * 1_000)),
         )
     }
 
-    pub fn is_in_grace(&self, run: &Run, now: Timestamp) -> bool {
-        self.grace_until(run).is_some_and(|until| now < until)
+    pub fn is_in_grace(&self, attempt: &Attempt, now: Timestamp) -> bool {
+        self.grace_until(attempt).is_some_and(|until| now < until)
     }
 
-    /// Whether another award could cost a run that is in its grace.
+    /// Whether another award could cost an attempt that is in its grace.
     ///
     /// `has_ended` is a guess from a closed connection, and a tunnel or load balancer closes connections too. So it ends
     /// only the default grace, never one that the client has set.
     pub fn waits_for_worker(&self, now: Timestamp, has_ended: &dyn Fn(WorkerId) -> bool) -> bool {
-        let is_given_up = |run: &Run| self.spec.disconnect_grace_secs().is_none() && has_ended(run.award.worker);
-        self.runs.len() >= self.attempts_max()
-            && self.runs.iter().any(|run| self.is_in_grace(run, now) && !is_given_up(run))
+        let is_given_up =
+            |attempt: &Attempt| self.spec.disconnect_grace_secs().is_none() && has_ended(attempt.award.worker);
+        self.attempts.len() >= self.attempts_max()
+            && self.attempts.iter().any(|it| self.is_in_grace(it, now) && !is_given_up(it))
     }
 }
 
@@ -76,7 +77,7 @@ mod tests {
     fn the_grace_grows_with_the_age_of_the_run() {
         let grace_secs = |age_secs| {
             let (job, at) = disconnected_after(age_secs);
-            job.grace_until(&job.runs[0]).unwrap().since(at) / 1_000
+            job.grace_until(&job.attempts[0]).unwrap().since(at) / 1_000
         };
         assert_eq!([0, 19, 20, 180, 3_600].map(grace_secs), [0, 0, 15, 45, 600]);
     }

@@ -1,8 +1,8 @@
-//! A job: its specification, state, runs and history.
+//! A job: its specification, state, attempts and history.
 //!
 //! `pending → assigned → running → completed | failed | cancelled`. A job returns to `pending` when a lease
 //! expires, when its worker goes offline or declines, or when a retry is due. Every award has a new attempt
-//! number; messages about older attempts are rejected. With redundancy several runs are in force at once, see
+//! number; messages about older attempts are rejected. With redundancy several attempts are in force at once, see
 //! [`super::attempt`].
 //!
 //! Inputs and outputs are stored in [`crate::State`], apart from the job, so that a transition copies only a
@@ -13,9 +13,9 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 
+use super::attempt::Attempt;
 use super::attempt_end::FailureKind;
 use super::extension::{Extension, JobExtension, Origin, serde_with_extensions};
-use super::attempt::Run;
 use crate::access::ClientId;
 use crate::basics::boxed_default::{BoxedDefault, StaticDefault};
 use crate::basics::feature_level::EXTENSIONS;
@@ -220,7 +220,7 @@ impl Outcome {
     }
 }
 
-/// The accepted result of a completed job, or a result that a run voted for.
+/// The accepted result of a completed job, or a result that an attempt voted for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
     pub attempt: u32,
@@ -270,7 +270,7 @@ named_enum! {
     pub enum Cause {
         Submitted = "submitted",
         Awarded = "awarded",
-        /// The worker started the run, or continues it after it was offline.
+        /// The worker started the attempt, or continues it after it was offline.
         Started = "started",
         Completed = "completed",
         /// The attempt failed and no retry is left, or its worker says that no retry can help. If the job is pending
@@ -281,13 +281,13 @@ named_enum! {
         /// The worker refused the assignment.
         Declined = "declined",
         LeaseExpired = "lease_expired",
-        /// The worker went offline or was unregistered. After going offline it may still continue the run.
+        /// The worker went offline or was unregistered. After going offline it may still continue the attempt.
         WorkerLost = "worker_lost",
         DeadlinePassed = "deadline_passed",
         Cancelled = "cancelled",
         /// A failed job was retried by command.
         Reopened = "reopened",
-        /// A run with redundancy delivered a result, which is compared with the others.
+        /// An attempt with redundancy delivered a result, which is compared with the others.
         Voted = "voted",
         /// The round ended without a majority.
         NoQuorum = "no_quorum",
@@ -319,11 +319,11 @@ pub struct Job {
     pub state: JobState,
     /// Number of the latest attempt; 0 before the first award.
     pub attempt: u32,
-    /// Failed runs; see [`Self::failures_max`].
+    /// Failed attempts; see [`Self::failures_max`].
     pub failures: u32,
-    /// Runs in force, disconnected runs and runs that have voted; after the job's end, its last runs. In the order of
-    /// their awards; at most [`Self::attempts_max`].
-    pub runs: Vec<Run>,
+    /// Attempts in force, disconnected attempts and attempts that have voted; after the job's end, its last attempts.
+    /// In the order of their awards; at most [`Self::attempts_max`].
+    pub attempts: Vec<Attempt>,
     pub outcome: Option<Outcome>,
     pub error: Option<Box<JobError>>,
     pub submitted_at: Timestamp,

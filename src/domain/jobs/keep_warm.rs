@@ -6,9 +6,9 @@
 
 use crate::access::Access;
 use crate::basics::encoding::encode;
+use crate::jobs::attempt::Attempt;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::Source;
-use crate::jobs::attempt::Run;
 use crate::{Digest, Job, JobSpec, Timestamp};
 
 /// The longest idle time that a job can ask for.
@@ -39,10 +39,11 @@ impl Job {
         is_known.then_some(Warm { digest: self.process_digest()?, idle_secs })
     }
 
-    /// Whether the log must know when this run has begun. Bills by time count from then. And only a run that has begun
-    /// is kept while its worker is offline, which matters to a job that has asked for that or has no other attempt.
-    pub fn depends_on_start(&self, run: &Run) -> bool {
-        let is_billed_by_time = self.spec.is_metered() || self.hourly_part(run).is_some();
+    /// Whether the log must know when this attempt has begun. Bills by time count from then. And only an attempt that
+    /// has begun is kept while its worker is offline, which matters to a job that has asked for that or has no other
+    /// attempt.
+    pub fn depends_on_start(&self, attempt: &Attempt) -> bool {
+        let is_billed_by_time = self.spec.is_metered() || self.hourly_part(attempt).is_some();
         let is_last_attempt = self.failures.saturating_add(1) >= self.failures_max();
         is_billed_by_time || is_last_attempt || self.spec.disconnect_grace_secs().is_some()
     }

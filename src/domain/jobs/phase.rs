@@ -1,4 +1,4 @@
-//! The situation of a job and of a run. Both are derived from the record, and never stored.
+//! The situation of a job and of an attempt. Both are derived from the record, and never stored.
 //!
 //! Clients see only the [`JobState`], of which `pending` covers all phases but `Active` and `Ended`. Code that treats
 //! these situations differently matches on the phase without a wildcard.
@@ -15,7 +15,7 @@
 //! | `Held` | the lot passes or cannot be checked; it is rejected | `Ended`; `Open`, or `Ended` if it was cancelled |
 //! | all but `Held` and `Ended` | a cancel, or the deadline | `Ended` |
 
-use crate::jobs::attempt::{Run, Vote};
+use crate::jobs::attempt::{Attempt, Vote};
 use crate::{Job, JobState, Timestamp};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,11 +25,11 @@ pub enum Phase {
     /// The pause before the next attempt, until `next_attempt_at`.
     Delayed,
     Open,
-    /// A run is assigned or running. With redundancy the job may [need](Job::needs_attempt) more.
+    /// An attempt is assigned or running. With redundancy the job may [need](Job::needs_attempt) more.
     Active,
-    /// All runs without a vote are on offline workers.
+    /// All attempts without a vote are on offline workers.
     Disconnected,
-    /// All runs have voted, and more are needed.
+    /// All attempts have voted, and more are needed.
     AwaitsVotes,
     /// A stranger's result waits for the check of its lot.
     Held,
@@ -53,9 +53,9 @@ impl Job {
             JobState::Pending if self.held_result().is_some() => Phase::Held,
             JobState::Pending if self.spec.awaits_parents() => Phase::AwaitsParents,
             JobState::Pending if self.awaits_chain => Phase::AwaitsChain,
-            JobState::Pending if self.runs.iter().any(Run::is_disconnected) => Phase::Disconnected,
+            JobState::Pending if self.attempts.iter().any(Attempt::is_disconnected) => Phase::Disconnected,
             JobState::Pending if self.next_attempt_at > now => Phase::Delayed,
-            JobState::Pending if self.runs.is_empty() => Phase::Open,
+            JobState::Pending if self.attempts.is_empty() => Phase::Open,
             JobState::Pending => Phase::AwaitsVotes,
         }
     }
@@ -72,8 +72,8 @@ impl Phase {
     }
 }
 
-impl Run {
-    /// After its job has ended, this is the run's last phase.
+impl Attempt {
+    /// After its job has ended, this is the attempt's last phase.
     pub fn phase(&self) -> AttemptPhase<'_> {
         match (self.vote(), self.voting.as_ref().and_then(|voting| voting.waits_since)) {
             (Some(vote), _) => AttemptPhase::Voted(vote),

@@ -5,25 +5,25 @@
 //!
 //! Invariants
 //!
-//! * No line exceeds the bid of its run.
+//! * No line exceeds the bid of its attempt.
 //! * Only a job that has ended has a bill. The bill never changes, and its job never runs again.
 
 use std::collections::BTreeMap;
 
+use crate::jobs::attempt::Attempt;
 use crate::jobs::checkpoints::PaidAttempt;
 use crate::jobs::extension::JobExtension;
-use crate::jobs::attempt::Run;
 use crate::money::metering::charge;
 use crate::{Job, JobState, Price, WorkerId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Basis {
-    /// The job has completed. Each run whose result counts is paid its bid.
+    /// The job has completed. Each attempt whose result counts is paid its bid.
     WholeBid,
     /// The job is [metered](crate::money::metering), and its only run is paid for this time.
     TimeUsed(u64),
-    /// The job has [checkpoints](crate::jobs::checkpoints). Each run is paid for the time that it has saved, and the last
-    /// one as in a metered job.
+    /// The job has [checkpoints](crate::jobs::checkpoints). Each attempt is paid for the time that it has saved, and
+    /// the last one as in a metered job.
     SavedTime,
     /// The client or the timeout has ended a [stream](crate::jobs::models) that is not metered. It pays for this time, which
     /// is the whole timeout unless the bid has an hourly part or the cluster has cut the stream. With prices for
@@ -31,13 +31,14 @@ pub enum Basis {
     ClosedStream(u64),
     /// As [`Self::WholeBid`], but a bid's [hourly part](crate::money::hourly) is paid only for the time of its result.
     HourlyParts,
-    /// As [`Self::WholeBid`], but a run with prices for [tokens](crate::money::model_tokens) is paid for those that it has used.
+    /// As [`Self::WholeBid`], but an attempt with prices for [tokens](crate::money::model_tokens) is paid for those
+    /// that it has used.
     Tokens,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub struct Line<'a> {
-    pub run: &'a Run,
+    pub attempt: &'a Attempt,
     /// `None` if the amount does not depend on time.
     pub used_ms: Option<u64>,
     /// The part of the bid that depends on time, if that is recorded. The rest is owed in full.
@@ -51,8 +52,8 @@ pub struct Bill<'a> {
     pub basis: Basis,
     /// In the order of the attempts.
     pub lines: Vec<Line<'a>>,
-    /// The run with the job's result, else the last one that is paid.
-    pub main_attempt: Option<&'a Run>,
+    /// The attempt with the job's result, else the last one that is paid.
+    pub main_attempt: Option<&'a Attempt>,
 }
 
 impl Job {
@@ -61,17 +62,19 @@ impl Job {
         let basis = self.basis()?;
         let lines: Vec<Line<'_>> = match basis {
             Basis::WholeBid | Basis::HourlyParts | Basis::Tokens => {
-                self.runs.iter().filter(|run| self.counts(run)).map(|run| self.result_line(run)).collect()
+                self.attempts.iter().filter(|it| self.counts(it)).map(|it| self.result_line(it)).collect()
             }
-            Basis::TimeUsed(ms) => self.runs.iter().map(|run| self.line(run, None, ms)).collect(),
-            Basis::ClosedStream(ms) => {
-                self.runs.iter().map(|run| self.line(run, self.hourly_part(run).map(|it| it.amount), ms)).collect()
-            }
+            Basis::TimeUsed(ms) => self.attempts.iter().map(|it| self.line(it, None, ms)).collect(),
+            Basis::ClosedStream(ms) => self
+                .attempts
+                .iter()
+                .map(|attempt| self.line(attempt, self.hourly_part(attempt).map(|it| it.amount), ms))
+                .collect(),
             Basis::SavedTime => self.saved_lines().collect(),
         };
         let accepted = self.outcome.as_ref().map(|outcome| outcome.attempt);
-        let main = lines.iter().find(|line| Some(line.run.attempt) == accepted).or(lines.last());
-        Some(Bill { basis, main_attempt: main.map(|line| line.run), lines })
+        let main = lines.iter().find(|line| Some(line.attempt.number) == accepted).or(lines.last());
+        Some(Bill { basis, main_attempt: main.map(|line| line.attempt), lines })
     }
 
     /// A job with checkpoints that has failed and owes nothing has none, so that it can be retried.
@@ -82,13 +85,13 @@ impl Job {
             _ if !self.paid_attempts().is_empty() => {
                 (is_completed || self.saved_lines().any(|line| line.amount.0 > 0)).then_some(Basis::SavedTime)
             }
-            _ if self.runs.iter().any(|run| self.counts(run) && self.hourly_part(run).is_some()) => {
+            _ if self.attempts.iter().any(|it| self.counts(it) && self.hourly_part(it).is_some()) => {
                 Some(Basis::HourlyParts)
             }
             Some(ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
             Some(ms) => Some(Basis::ClosedStream(ms)),
             None if !is_completed => None,
-            None if self.runs.iter().any(|run| self.counts(run) && self.token_prices(run.attempt).is_some()) => {
+            None if self.attempts.iter().any(|it| self.counts(it) && self.token_prices(it.number).is_some()) => {
                 Some(Basis::Tokens)
             }
             None => Some(Basis::WholeBid),
@@ -96,39 +99,43 @@ impl Job {
     }
 
     /// Without an hourly part, the whole bid is charged by time.
-    fn line<'a>(&self, run: &'a Run, hourly_part: Option<Price>, used_ms: u64) -> Line<'a> {
-        let by_time = hourly_part.unwrap_or(run.award.price);
-        let fixed = run.award.price.0.saturating_sub(by_time.0);
+    fn line<'a>(&self, attempt: &'a Attempt, hourly_part: Option<Price>, used_ms: u64) -> Line<'a> {
+        let by_time = hourly_part.unwrap_or(attempt.award.price);
+        let fixed = attempt.award.price.0.saturating_sub(by_time.0);
         let for_time = Price(fixed + charge(by_time, used_ms, self.spec.timeout_secs).0);
-        let amount = self.amount_for_tokens(run).unwrap_or(for_time);
-        Line { run, used_ms: Some(used_ms), hourly_part, amount }
+        let amount = self.amount_for_tokens(attempt).unwrap_or(for_time);
+        Line { attempt, used_ms: Some(used_ms), hourly_part, amount }
     }
 
-    fn result_line<'a>(&self, run: &'a Run) -> Line<'a> {
-        let amount = self.amount_for_tokens(run).unwrap_or(run.award.price);
-        let whole = Line { run, used_ms: None, hourly_part: None, amount };
-        self.hourly_part(run).map_or(whole, |part| self.line(run, Some(part.amount), part.used_ms))
+    fn result_line<'a>(&self, attempt: &'a Attempt) -> Line<'a> {
+        let amount = self.amount_for_tokens(attempt).unwrap_or(attempt.award.price);
+        let whole = Line { attempt, used_ms: None, hourly_part: None, amount };
+        self.hourly_part(attempt).map_or(whole, |part| self.line(attempt, Some(part.amount), part.used_ms))
     }
 
     /// The amount for a held result, if its lot passes.
     pub(crate) fn held_amount(&self) -> Option<Price> {
-        let (run, result) = self.runs.first().zip(self.held_result())?;
-        let is_all_by_time = self.spec.is_metered() && self.hourly_part(run).is_none();
-        Some(if is_all_by_time { self.line(run, None, result.duration_ms) } else { self.result_line(run) }.amount)
+        let (attempt, result) = self.attempts.first().zip(self.held_result())?;
+        let is_all_by_time = self.spec.is_metered() && self.hourly_part(attempt).is_none();
+        Some(
+            if is_all_by_time { self.line(attempt, None, result.duration_ms) } else { self.result_line(attempt) }
+                .amount,
+        )
     }
 
     /// What a job with checkpoints owes for the attempts that have ended.
     pub fn owed_for_ended_attempts(&self) -> Price {
-        self.saved_lines().filter(|line| self.run(line.run.attempt).is_none()).map(|line| line.amount).sum()
+        self.saved_lines().filter(|line| self.held_attempt(line.attempt.number).is_none()).map(|line| line.amount).sum()
     }
 
-    /// The lines of a job with checkpoints so far. Only the job's own copy of a run has the evidence of its award.
+    /// The lines of a job with checkpoints so far. Only the job's own copy of an attempt has the evidence of its award.
     pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
         let mut left = self.spec.max_price.unwrap_or(Price(u128::MAX));
-        self.paid_attempts().iter().map(move |PaidAttempt { run, used_ms }| {
-            let run = self.runs.iter().find(|own| own.attempt == run.attempt).unwrap_or(run);
-            let has_result = self.outcome.as_ref().is_some_and(|outcome| outcome.attempt == run.attempt);
-            let mut line = self.line(run, self.hourly_part(run).filter(|_| has_result).map(|it| it.amount), *used_ms);
+        self.paid_attempts().iter().map(move |PaidAttempt { attempt, used_ms }| {
+            let attempt = self.attempts.iter().find(|own| own.number == attempt.number).unwrap_or(attempt);
+            let has_result = self.outcome.as_ref().is_some_and(|outcome| outcome.attempt == attempt.number);
+            let mut line =
+                self.line(attempt, self.hourly_part(attempt).filter(|_| has_result).map(|it| it.amount), *used_ms);
             if line.hourly_part.is_some() {
                 line.amount = line.amount.min(left);
             }
@@ -137,22 +144,23 @@ impl Job {
         })
     }
 
-    /// Records the time that the job's run is paid for. That of a job with checkpoints only grows.
+    /// Records the time that the job's attempt is paid for. That of a job with checkpoints only grows.
     pub(crate) fn record_paid_time(&mut self, used_ms: u64) {
-        let Some(mut run) = self.runs.first().filter(|_| self.spec.saves()).cloned() else {
+        let Some(mut attempt) = self.attempts.first().filter(|_| self.spec.saves()).cloned() else {
             return self.spec.set_extension(JobExtension::UsedMs(used_ms));
         };
-        (run.award.evidence, run.voting) = (None, None);
+        (attempt.award.evidence, attempt.voting) = (None, None);
         self.spec.change_saving(|saving| {
-            let before = saving.paid.pop_if(|paid| paid.run.attempt == run.attempt).map_or(0, |paid| paid.used_ms);
-            saving.paid.push(PaidAttempt { run, used_ms: used_ms.max(before) });
+            let before =
+                saving.paid.pop_if(|paid| paid.attempt.number == attempt.number).map_or(0, |paid| paid.used_ms);
+            saving.paid.push(PaidAttempt { attempt, used_ms: used_ms.max(before) });
         });
     }
 
     /// The line of an attempt. That of a job with checkpoints is known before the job ends.
     pub fn paid_line(&self, attempt: u32) -> Option<Line<'_>> {
         let billed = self.bill().into_iter().flat_map(|bill| bill.lines);
-        billed.chain(self.saved_lines()).find(|line| line.run.attempt == attempt)
+        billed.chain(self.saved_lines()).find(|line| line.attempt.number == attempt)
     }
 
     /// Whether the job has a bill, and so a receipt.
@@ -170,10 +178,10 @@ impl Job {
         self.state.is_final().then(|| self.bill().map(|bill| bill.total()).unwrap_or_default())
     }
 
-    /// As [`Self::total_owed`], for one run.
-    pub fn owed(&self, run: &Run) -> Option<Price> {
+    /// As [`Self::total_owed`], for one attempt.
+    pub fn owed(&self, attempt: &Attempt) -> Option<Price> {
         let lines = self.bill().into_iter().flat_map(|bill| bill.lines);
-        let own = lines.filter(|line| line.run.attempt == run.attempt);
+        let own = lines.filter(|line| line.attempt.number == attempt.number);
         self.state.is_final().then(|| own.map(|line| line.amount).sum())
     }
 }
@@ -183,7 +191,7 @@ impl Bill<'_> {
         self.lines.iter().map(|line| line.amount).sum()
     }
 
-    /// The time that is paid for; of parallel runs, the longest. `None` if no amount depends on time.
+    /// The time that is paid for; of parallel attempts, the longest. `None` if no amount depends on time.
     pub fn used_ms(&self) -> Option<u64> {
         let times = self.lines.iter().filter_map(|line| line.used_ms);
         if self.basis == Basis::SavedTime { times.reduce(u64::saturating_add) } else { times.max() }
@@ -194,7 +202,7 @@ impl Bill<'_> {
         match self.basis {
             Basis::SavedTime => by_worker(self.lines.iter().copied()).into_iter().collect(),
             Basis::WholeBid | Basis::TimeUsed(_) | Basis::ClosedStream(_) | Basis::HourlyParts | Basis::Tokens => {
-                self.lines.iter().map(|line| (line.run.award.worker, line.amount)).collect()
+                self.lines.iter().map(|line| (line.attempt.award.worker, line.amount)).collect()
             }
         }
     }
@@ -203,7 +211,7 @@ impl Bill<'_> {
 pub(crate) fn by_worker<'a>(lines: impl Iterator<Item = Line<'a>>) -> BTreeMap<WorkerId, Price> {
     let mut shares = BTreeMap::<WorkerId, Price>::new();
     for line in lines {
-        let share = shares.entry(line.run.award.worker).or_default();
+        let share = shares.entry(line.attempt.award.worker).or_default();
         share.0 = share.0.saturating_add(line.amount.0);
     }
     shares

@@ -11,8 +11,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::jobs::attempt::Attempt;
 use crate::jobs::extension::JobExtension;
-use crate::jobs::attempt::Run;
 use crate::{Job, JobSpec, Price};
 
 /// The allowance for the text that a server's chat template adds to a prompt.
@@ -58,7 +58,7 @@ pub struct Delivered {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunTokens {
     pub attempt: u32,
-    /// `None` if the run is not paid by its tokens.
+    /// `None` if the attempt is not paid by its tokens.
     pub prices: Option<TokenPrices>,
     pub delivered: Delivered,
     pub answered: Option<Usage>,
@@ -113,27 +113,32 @@ impl Job {
         self.tokens_of_attempt(attempt)?.prices
     }
 
-    /// The usage of a run's result, or else the part that was delivered. `None` if nothing is known.
-    pub fn tokens_used(&self, run: &Run) -> Option<Tokens> {
-        let (known, limits) = (self.tokens_of_attempt(run.attempt)?, self.spec.token_limits());
-        let has_result = run.output().is_some() || self.outcome.as_ref().is_some_and(|it| it.attempt == run.attempt);
+    /// The usage of an attempt's result, or else the part that was delivered. `None` if nothing is known.
+    pub fn tokens_used(&self, attempt: &Attempt) -> Option<Tokens> {
+        let (known, limits) = (self.tokens_of_attempt(attempt.number)?, self.spec.token_limits());
+        let has_result =
+            attempt.output().is_some() || self.outcome.as_ref().is_some_and(|it| it.attempt == attempt.number);
         let delivered = Usage { input: None, output: known.delivered.tokens };
         let usage = known.answered.filter(|_| has_result).unwrap_or(delivered);
         let input = usage.input.unwrap_or_else(|| self.spec.estimated_input_tokens());
         Some(Tokens { input: input.min(limits.input), output: usage.output.min(limits.output) })
     }
 
-    /// `None` if the run is not paid by its tokens.
-    pub(crate) fn amount_for_tokens(&self, run: &Run) -> Option<Price> {
-        Some(self.token_prices(run.attempt)?.charge(run.award.price, self.spec.token_limits(), self.tokens_used(run)?))
+    /// `None` if the attempt is not paid by its tokens.
+    pub(crate) fn amount_for_tokens(&self, attempt: &Attempt) -> Option<Price> {
+        Some(self.token_prices(attempt.number)?.charge(
+            attempt.award.price,
+            self.spec.token_limits(),
+            self.tokens_used(attempt)?,
+        ))
     }
 
-    /// Changes the record of one run, and forgets those of runs that have ended.
+    /// Changes the record of one attempt, and forgets those of attempts that have ended.
     pub(crate) fn change_tokens(&mut self, attempt: u32, change: impl FnOnce(&mut RunTokens)) {
         let mut own = self.tokens_of_attempt(attempt).unwrap_or(RunTokens { attempt, ..RunTokens::default() });
         change(&mut own);
-        let others = self.runs.iter().filter(|run| run.attempt != attempt);
-        let all = others.filter_map(|run| self.tokens_of_attempt(run.attempt)).chain([own]).collect();
+        let others = self.attempts.iter().filter(|it| it.number != attempt);
+        let all = others.filter_map(|it| self.tokens_of_attempt(it.number)).chain([own]).collect();
         self.spec.set_extension(JobExtension::Tokens(all));
     }
 }

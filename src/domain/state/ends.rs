@@ -150,7 +150,7 @@ impl Job {
         self.queued_at != self.submitted_at || self.history.iter().any(|line| line.cause == Cause::Reopened)
     }
 
-    /// The job at each of its earlier ends, as far as its history tells: without runs and without an error.
+    /// The job at each of its earlier ends, as far as its history tells: without attempts and without an error.
     pub fn earlier_ends(&self) -> impl Iterator<Item = Self> {
         let earlier = self.history.split_last().map_or(&[][..], |(_, earlier)| earlier);
         earlier.iter().enumerate().filter(|(_, line)| line.state.is_final()).map(move |(place, end)| {
@@ -164,7 +164,7 @@ impl Job {
                 attempt: end.attempt,
                 queued_at: reopened.map_or(self.submitted_at, |line| line.at),
                 finished_at: Some(end.at),
-                runs: vec![],
+                attempts: vec![],
                 outcome: None,
                 error: None,
                 history,

@@ -5,10 +5,10 @@
 //!
 //! Invariants
 //!
-//! * A job that wants a run is in `lines` if its next attempt is due by the log's clock, else in `waiting`; never
+//! * A job that wants an attempt is in `lines` if its next attempt is due by the log's clock, else in `waiting`; never
 //!   in both. [`Index::promote`] moves it when the clock advances.
 //! * `heads` has the first job of each flow in each class, under the flow's current slice.
-//! * A job is held by exactly the workers of its runs in force and of its disconnected runs.
+//! * A job is held by exactly the workers of its attempts in force and of its disconnected attempts.
 
 pub(crate) mod holdings;
 mod lots;
@@ -24,10 +24,10 @@ use crate::basics::cow_map::{Map, Set};
 use crate::basics::ids::{JobId, Price, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::files::{self, FileKey};
+use crate::jobs::attempt::Attempt;
 use crate::jobs::job::{Job, JobSpec, JobState, Outcome, Source};
 use crate::jobs::project_run::sweep::Group;
 use crate::jobs::resources::Resources;
-use crate::jobs::attempt::Run;
 use crate::market::auction::PackedEvidence;
 use crate::market::fair_queueing::{Client, ClientShares, Flow, Owner};
 use crate::market::queue_key::{Place, PriorityKey, QueueHead, QueueKey};
@@ -57,9 +57,9 @@ pub(crate) struct Index {
     pub(crate) held: Map<WorkerId, Arc<BTreeSet<JobId>>>,
     /// The sum of the resources of the jobs that a worker holds, unless that is nothing.
     pub(crate) reserved: Map<WorkerId, Resources>,
-    /// Runs whose worker has not confirmed the assignment yet.
+    /// Attempts whose worker has not confirmed the assignment yet.
     pub(crate) undelivered: Set<(WorkerId, JobId)>,
-    /// Jobs with votes but no run in force, by the time at which their voting round ends.
+    /// Jobs with votes but no attempt in force, by the time at which their voting round ends.
     pub(crate) stalled: Set<(Timestamp, JobId)>,
     pub(crate) deadlines: Set<(Timestamp, JobId)>,
     pub(crate) active: Set<JobId>,
@@ -130,8 +130,8 @@ impl IndexEntries {
     pub(crate) fn of(job: &Job, now: Timestamp, level: u32) -> Self {
         let wanting = job.needs_attempt();
         let due = job.next_attempt_at <= now;
-        let mut holders = job.held_attempts().map(|run| run.award.worker);
-        let undelivered = job.attempts_in_force().filter(|run| run.award.started_at.is_none());
+        let mut holders = job.held_attempts().map(|it| it.award.worker);
+        let undelivered = job.attempts_in_force().filter(|it| it.award.started_at.is_none());
         let is_final = job.state.is_final();
         let awaits_result = job.phase(now).awaits_result();
         let finished = is_final.then(|| (job.finished_at.unwrap_or_default(), job.id));
@@ -148,14 +148,14 @@ impl IndexEntries {
             others: holders.collect(),
             resources: job.spec.resources(),
             holding: HoldingEntries::of(job, level),
-            undelivered: undelivered.map(|run| run.award.worker).collect(),
+            undelivered: undelivered.map(|it| it.award.worker).collect(),
             stalled: job.vote_stalls_at().map(|at| (at, job.id)),
             deadline: job.spec.deadline.filter(|_| awaits_result).map(|deadline| (deadline, job.id)),
             finished,
             pinned: is_pinned.then(|| (files::Owner::of(job.source), job.id)),
             calling_sweep: job.callback_group().filter(|_| !is_final).map(|group| (group, job.id)),
-            evidenced: finished.filter(|_| job.runs.iter().any(|run| run.award.evidence.is_some())),
-            evidence: if is_final { job.runs.iter().map(evidence).sum() } else { 0 },
+            evidenced: finished.filter(|_| job.attempts.iter().any(|it| it.award.evidence.is_some())),
+            evidence: if is_final { job.attempts.iter().map(evidence).sum() } else { 0 },
             bytes: if is_pinned { 0 } else { weight(job) },
             lot: LotEntries::of(job),
             reservation: job.reservation(),
@@ -187,21 +187,21 @@ fn weight(job: &Job) -> usize {
     let output = job.outcome.as_ref().and_then(Outcome::inline_size).unwrap_or(0);
     let error = job.error.as_ref().map_or(0, |error| error.code.len() + error.detail.len());
     let bytes = usize::try_from(payload.saturating_add(output)).unwrap_or(usize::MAX);
-    let evidence: usize = job.runs.iter().map(evidence).sum();
-    let records = job.runs.iter().filter(|run| run.vote().is_some()).count() * VOTE_BYTES;
+    let evidence: usize = job.attempts.iter().map(evidence).sum();
+    let records = job.attempts.iter().filter(|it| it.vote().is_some()).count() * VOTE_BYTES;
     let votes =
         if job.state.is_final() { records } else { records + job.undecided().map(|(_, size)| size).sum::<usize>() };
     bytes.saturating_add(votes + evidence + error + text_bytes(&job.spec) + job.history.len() * TRANSITION_BYTES)
 }
 
-fn evidence(run: &Run) -> usize {
-    run.award.evidence.as_ref().map_or(0, PackedEvidence::len)
+fn evidence(attempt: &Attempt) -> usize {
+    attempt.award.evidence.as_ref().map_or(0, PackedEvidence::len)
 }
 
 /// Bytes that the votes of a job take until it is decided.
 fn ballots(job: &Job) -> usize {
-    let votes = job.runs.iter().filter(|run| run.vote().is_some());
-    let records: usize = votes.map(|run| VOTE_BYTES + evidence(run)).sum();
+    let votes = job.attempts.iter().filter(|it| it.vote().is_some());
+    let records: usize = votes.map(|it| VOTE_BYTES + evidence(it)).sum();
     records.saturating_add(job.undecided().map(|(_, size)| size).sum())
 }
 

@@ -15,11 +15,11 @@ use crate::basics::ids::{JobId, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Reply};
 use crate::files::{FileKey, FileRef, Kind};
+use crate::jobs::attempt::{Attempt, Tally};
 use crate::jobs::attempt_end::EARLY_MS;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Cause, HISTORY_MAX, Job, JobState};
 use crate::jobs::resources::Resources;
-use crate::jobs::attempt::{Run, Tally};
 use crate::journal::{Event, OVERRUN};
 use crate::market::fair_queueing::ClientShares;
 use crate::money::bill::by_worker;
@@ -85,8 +85,8 @@ fn check_checked(state: &State, job: &Job) {
     let Some(checking) = job.spec.checking() else { return };
     assert!(job.state.is_final() || state.lots().batch(checking.batch).is_some(), "{} has no batch", job.id);
     if let Some(lot) = job.lot() {
-        assert_eq!(state.lots().lot(lot).map(|lot| lot.worker), Some(job.runs[0].award.worker));
-        assert_eq!(job.owed(&job.runs[0]), None, "the held result of {} is owed", job.id);
+        assert_eq!(state.lots().lot(lot).map(|lot| lot.worker), Some(job.attempts[0].award.worker));
+        assert_eq!(job.owed(&job.attempts[0]), None, "the held result of {} is owed", job.id);
     }
     if let Some(outcome) = &job.outcome {
         assert!(job.was_trusted(outcome.attempt) || checking.report.is_some(), "{} skipped its check", job.id);
@@ -105,30 +105,33 @@ fn check_saved(state: &State, job: &Job) {
     let owed: Vec<u128> = by_worker(job.saved_lines()).values().map(|amount| amount.0).filter(|it| *it > 0).collect();
     assert!(job.spec.max_price.is_none_or(|most| owed.iter().sum::<u128>() <= most.0), "{} owes too much", job.id);
     assert!(owed.len() <= crate::jobs::checkpoints::PAYEES_MAX);
-    assert!(job.state.is_final() || !job.runs.is_empty() || job.budget_obstacle().is_none(), "{} is stuck", job.id);
+    assert!(job.state.is_final() || !job.attempts.is_empty() || job.budget_obstacle().is_none(), "{} is stuck", job.id);
 }
 
 fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert_eq!(job.id, id);
-    let holders: BTreeSet<WorkerId> = job.held_attempts().map(|run| run.award.worker).collect();
-    for run in job.held_attempts() {
-        let holder = state.worker(run.award.worker).unwrap_or_else(|| panic!("{id} is held by a stranger"));
-        // A result shows that its run is connected, even before its worker counts as online again.
-        let has_result = state.files().produced_by(id, run.attempt).is_some();
-        assert!(has_result || run.is_disconnected() == (holder.verdict == Liveness::Offline), "{id} {run:?}");
+    let holders: BTreeSet<WorkerId> = job.held_attempts().map(|it| it.award.worker).collect();
+    for attempt in job.held_attempts() {
+        let holder = state.worker(attempt.award.worker).unwrap_or_else(|| panic!("{id} is held by a stranger"));
+        // A result shows that its attempt is connected, even before its worker counts as online again.
+        let has_result = state.files().produced_by(id, attempt.number).is_some();
+        assert!(has_result || attempt.is_disconnected() == (holder.verdict == Liveness::Offline), "{id} {attempt:?}");
     }
     let named = state.index.held.iter().filter(|(_, held)| held.contains(&id)).map(|(worker, _)| *worker);
     assert_eq!(named.collect::<BTreeSet<_>>(), holders, "{id} is {:?}", job.state);
     check_attempts(state, job);
     check_checked(state, job);
     check_saved(state, job);
-    assert!(job.runs.iter().all(|run| job.owed(run) <= Some(run.award.price)), "{id} owes more than a bid");
-    let has_hourly_part = job.runs.iter().any(|run| job.counts(run) && job.hourly_part(run).is_some());
+    assert!(job.attempts.iter().all(|it| job.owed(it) <= Some(it.award.price)), "{id} owes more than a bid");
+    let has_hourly_part = job.attempts.iter().any(|it| job.counts(it) && job.hourly_part(it).is_some());
     let pays_for_time = job.spec.is_metered() || has_hourly_part || (job.spec.is_streamed() && job.outcome.is_none());
-    assert!(!job.spec.is_streamed() || job.runs.len() == 1, "{id} was streamed, and has left its attempt");
+    assert!(!job.spec.is_streamed() || job.attempts.len() == 1, "{id} was streamed, and has left its attempt");
     assert!(job.bill().is_none_or(|bill| bill.used_ms().is_some() == pays_for_time && bill.main_attempt.is_some()));
     assert!(job.state.is_final() || !job.spec.extensions.iter().any(|it| matches!(it, JobExtension::UsedMs(_))));
-    assert!(!job.spec.awaits_parents() || (job.runs.is_empty() && !job.needs_attempt()), "{id} runs before its parents");
+    assert!(
+        !job.spec.awaits_parents() || (job.attempts.is_empty() && !job.needs_attempt()),
+        "{id} runs before its parents"
+    );
     assert!(job.failures <= job.failures_max() && job.failures <= job.attempt * job.redundancy() as u32);
     assert_eq!(job.finished_at.is_some(), job.state.is_final());
     assert_eq!(job.outcome.is_some(), job.state == JobState::Completed);
@@ -144,34 +147,36 @@ fn check_job(state: &State, id: JobId, job: &Arc<Job>) {
     assert!(job.history.is_sorted_by_key(|line| (line.index, line.at)));
 }
 
-/// A worker has at most one run of a job, runs are not more than asked for, and outputs are kept until the
+/// A worker has at most one attempt of a job, attempts are not more than asked for, and outputs are kept until the
 /// decision.
 fn check_attempts(state: &State, job: &Job) {
-    let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
-    assert_eq!(workers.len(), job.runs.len(), "{} runs twice on one worker", job.id);
-    assert!(job.runs.len() <= job.attempts_max());
+    let workers: BTreeSet<WorkerId> = job.attempts.iter().map(|it| it.award.worker).collect();
+    assert_eq!(workers.len(), job.attempts.len(), "{} runs twice on one worker", job.id);
+    assert!(job.attempts.len() <= job.attempts_max());
     let has_votes = job.spec.redundancy > 1 || job.held_result().is_some();
     let has_trusted_attempts = job.spec.extensions.iter().any(|it| matches!(it, JobExtension::TrustedAttempts(_)));
-    assert!(job.runs.iter().all(|run| run.voting.is_some() == (has_votes || run.is_disconnected())));
-    assert!(job.runs.is_sorted_by(|a, b| a.attempt < b.attempt));
-    assert!(job.runs.iter().all(|run| run.attempt <= job.attempt));
+    assert!(job.attempts.iter().all(|it| it.voting.is_some() == (has_votes || it.is_disconnected())));
+    assert!(job.attempts.is_sorted_by(|a, b| a.number < b.number));
+    assert!(job.attempts.iter().all(|it| it.number <= job.attempt));
     let kept = state.ballots.iter().filter(|((id, _), _)| *id == job.id).count();
     if job.state.is_final() {
         assert_eq!(kept, 0, "{} is decided and its votes are kept", job.id);
     } else {
         assert_eq!(job.state, job.state_of_attempts());
-        // Votes that waited for a trusted run are counted again with the next vote.
+        // Votes that waited for a trusted attempt are counted again with the next vote.
         let waits = has_trusted_attempts || job.held_result().is_some();
         assert!(waits || job.tally() == Tally::Open, "{} could be decided", job.id);
         assert_eq!(kept, job.undecided().count());
     }
-    let is_paid_by_use = |run: &Run| job.hourly_part(run).is_some() || job.token_prices(run.attempt).is_some();
-    let agreeing = job.runs.iter().filter(|run| job.owed(run) == Some(run.award.price) || is_paid_by_use(run));
+    let is_paid_by_use =
+        |attempt: &Attempt| job.hourly_part(attempt).is_some() || job.token_prices(attempt.number).is_some();
+    let agreeing = job.attempts.iter().filter(|it| job.owed(it) == Some(it.award.price) || is_paid_by_use(it));
     if let Some(outcome) = job.outcome.as_ref().filter(|_| job.spec.redundancy > 1) {
-        let same = |run: &&Run| run.output().is_some_and(|vote| vote.output_sha256 == outcome.output_sha256);
+        let same =
+            |attempt: &&Attempt| attempt.output().is_some_and(|vote| vote.output_sha256 == outcome.output_sha256);
         let needed =
-            if job.runs.iter().filter(same).any(|run| job.was_trusted(run.attempt)) { 1 } else { job.quorum() };
-        let paid = job.runs.iter().filter(same).count();
+            if job.attempts.iter().filter(same).any(|it| job.was_trusted(it.number)) { 1 } else { job.quorum() };
+        let paid = job.attempts.iter().filter(same).count();
         assert!(paid >= needed, "{} has no majority", job.id);
         assert!(paid <= job.redundancy(), "{} costs more than its escrow", job.id);
         assert!(agreeing.count() >= needed);
@@ -205,7 +210,7 @@ fn check_queues(state: &State) {
     let open: Vec<_> = state.open_jobs(state.now).collect();
     assert!(open.iter().all(|job| job.next_attempt_at <= state.now));
     assert_eq!(open.len(), state.open_count() - held_back(state), "every open job is served once");
-    let undelivered = state.held_attempts().filter(|(_, run)| run.award.started_at.is_none()).count();
+    let undelivered = state.held_attempts().filter(|(_, attempt)| attempt.award.started_at.is_none()).count();
     assert_eq!(state.undelivered_attempts().count(), undelivered, "what was not taken yet is to be sent");
     let mut classes: BTreeMap<u64, BTreeSet<JobId>> = BTreeMap::new();
     for job in state.open_jobs(far) {
@@ -221,7 +226,8 @@ fn check_queues(state: &State) {
 /// The queue has exactly the open jobs that the explanations do not find waiting for their limits.
 fn check_limited_queue(state: &State) {
     let open: BTreeSet<JobId> = state.open_jobs(state.now).map(|job| job.id).collect();
-    let is_due = |job: &&Arc<Job>| job.needs_attempt() && job.next_attempt_at <= state.now && state.has_vote_capacity(job);
+    let is_due =
+        |job: &&Arc<Job>| job.needs_attempt() && job.next_attempt_at <= state.now && state.has_vote_capacity(job);
     for job in state.active_jobs_after(None).filter(is_due) {
         let is_late = job.spec.deadline.is_some_and(|deadline| deadline <= state.now);
         let may_not_pass = job.spec.is_preemptible() && state.holding(state.claimant(job)).unsaved > 0;
@@ -376,18 +382,19 @@ pub fn check_step(was: &State, is: &State, record: &LogEntry, replies: &[Reply])
     }
 }
 
-/// A job that has just ended pays for no time after its deadline, unless its worker has reported that time. A run that
-/// has failed early is paid only if the job allows no repeat, has had it, or has no other worker.
+/// A job that has just ended pays for no time after its deadline, unless its worker has reported that time. An attempt
+/// that has failed early is paid only if the job allows no repeat, has had it, or has no other worker.
 fn check_paid_end(before: &State, was: &Job, is: &Job) {
-    let Some((bill, run)) = is.bill().zip(was.runs.first()).filter(|_| !was.state.is_final()) else { return };
+    let Some((bill, attempt)) = is.bill().zip(was.attempts.first()).filter(|_| !was.state.is_final()) else { return };
     let Some(used_ms) = bill.used_ms().filter(|_| is.spec.is_metered() && !is.spec.saves()) else { return };
     let lines = is.history.iter().filter(|line| line.index > before.applied()).collect::<Vec<_>>();
     let [end] = lines[..] else { return };
-    if end.cause == Cause::DeadlinePassed && before.files().produced_by(was.id, run.attempt).is_none() {
-        assert!(Some(used_ms) <= is.spec.deadline.map(|at| at.since(run.award.assigned_at)), "{is:?}");
+    if end.cause == Cause::DeadlinePassed && before.files().produced_by(was.id, attempt.number).is_none() {
+        assert!(Some(used_ms) <= is.spec.deadline.map(|at| at.since(attempt.award.assigned_at)), "{is:?}");
     }
     if end.cause == Cause::Failed && used_ms < EARLY_MS.into() && was.may_repeat_early_failure() {
-        let is_free = |it: &&Arc<Worker>| it.id != run.award.worker && before.worker_state(it) == WorkerState::Online;
+        let is_free =
+            |it: &&Arc<Worker>| it.id != attempt.award.worker && before.worker_state(it) == WorkerState::Online;
         let others = before.workers().filter(is_free).filter(|it| may_win(&is.spec, it, None));
         // The same entry may have taken a few of them away.
         assert!(is.spec.is_exit_final() || others.count() <= 1, "{} has ended on one worker's word", is.id);
@@ -414,7 +421,7 @@ fn check_untold(was: &State, is: &State, record: &LogEntry) {
 /// unless only the save of a failed start is dropped.
 fn check_saved_work(was: &Job, is: &Job) {
     assert!(was.may_start_again() || is.attempt == was.attempt, "{} is not resumable, and got an award", is.id);
-    assert!(is.may_start_again() || is.state.is_final() || !is.runs.is_empty(), "{} waits forever", is.id);
+    assert!(is.may_start_again() || is.state.is_final() || !is.attempts.is_empty(), "{} waits forever", is.id);
     let start = |job: &Job| job.spec.usable_checkpoints().next().map(crate::jobs::checkpoints::Checkpoint::id);
     let Some(left) = start(was).filter(|_| start(is) < start(was)) else { return };
     assert!(is.failed_attempts().any(|(attempt, _)| attempt == was.attempt), "{} went back in time", is.id);
@@ -429,7 +436,7 @@ fn kept(job: &Job) -> Job {
     job.spec.remove_extensions(|it| matches!(it, JobExtension::SaveNotes(_) | JobExtension::SplitCheckpoint));
     job.spec.remove_extensions(|it| matches!(it, JobExtension::Unsaved(_)));
     job.spec.remove_extensions(|it| matches!(it, JobExtension::LastSaves(_) | JobExtension::FilesReleased(_)));
-    job.runs.iter_mut().for_each(|run| run.award.evidence = None);
+    job.attempts.iter_mut().for_each(|it| it.award.evidence = None);
     job
 }
 

@@ -7,7 +7,8 @@
 //! Invariants
 //!
 //! * A checked job has no redundancy, and a check is never checked.
-//! * A stranger's result is *held*: it is a vote of its run, and becomes the job's outcome only when its lot passes.
+//! * A stranger's result is *held*: it is a vote of its attempt, and becomes the job's outcome only when its lot
+//!   passes.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +22,7 @@ use crate::jobs::job::{EXIT_CODE_PREFIX, Job, JobError, JobSpec, Outcome, Retry}
 /// The name under which a judge finds the claimed output among its files.
 pub const CLAIMED: &str = "claimed";
 
-/// The error of the jobs of a batch in which two trusted runs gave different outputs.
+/// The error of the jobs of a batch in which two trusted attempts gave different outputs.
 pub const NOT_REPEATABLE: &str = "not_repeatable";
 
 /// The feature of strangers that take no checked jobs.
@@ -162,9 +163,12 @@ impl JobSpec {
             Self { tags: vec![], callback_url: None, deadline: None, price_escalation: None, ..self.clone() };
         spec.retry.max_attempts = spec.retry.max_attempts.max(Retry::default().max_attempts);
         // The name stays, because the program can read it.
-        spec.remove_extensions(|extension| matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedAttempts(_)));
+        spec.remove_extensions(|extension| {
+            matches!(extension, ExitIsFinal | Check(_) | Checking(_) | TrustedAttempts(_))
+        });
         spec.remove_extensions(|extension| matches!(extension, DeliversUnchecked | Stages(_)) || extension.is_of_map());
-        // What `apply` has noted of the job's runs is not about those of the check. The rules of released levels stay.
+        // What `apply` has noted of the job's attempts is not about those of the check. The rules of released levels
+        // stay.
         spec.remove_extensions(|extension| extension.origin() == Origin::Apply && extension.level() > MARKET);
         spec.set_extension(JobExtension::CheckOf(CheckOf { claimed: judge.and(of.claimed), ..of }.into()));
         spec.require_trusted();
@@ -196,12 +200,12 @@ impl JobSpec {
 impl Job {
     /// The lot that the job belongs to while a stranger runs it, and while that result is held.
     pub fn lot(&self) -> Option<LotId> {
-        self.spec.checking()?.lot.filter(|_| !self.state.is_final() && !self.runs.is_empty())
+        self.spec.checking()?.lot.filter(|_| !self.state.is_final() && !self.attempts.is_empty())
     }
 
     /// The result that waits for the check of its lot.
     pub fn held_result(&self) -> Option<&Outcome> {
-        self.lot().and(self.runs.first()?.output())
+        self.lot().and(self.attempts.first()?.output())
     }
 
     /// How far the check is, as the API and the history name it. `None` unless the job is checked.
@@ -235,7 +239,7 @@ impl Job {
         JobError { detail, ..error }
     }
 
-    /// Where a large output of the job's current run is stored.
+    /// Where a large output of the job's current attempt is stored.
     pub fn output_key(&self, sha256: Digest) -> FileKey {
         let key = FileKey::of(self.source, sha256);
         if self.lot().is_some() { key.held() } else { key }

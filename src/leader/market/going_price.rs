@@ -33,18 +33,18 @@ use super::vetting::{Vetting, is_last_attempt, is_passed_around};
 
 const WORKERS_MAX: usize = 48;
 
-/// The runs of a worker that are examined to see whether it is working.
+/// The attempts of a worker that are examined to see whether it is working.
 const ATTEMPTS_MAX: usize = 16;
 
-/// A busy stranger is working if it has won a job within this many usual runs, or within the minimum.
+/// A busy stranger is working if it has won a job within this many usual attempts, or within the minimum.
 const STRANGER_ATTEMPTS: u64 = 4;
 const STRANGER_MIN_MS: u64 = 30_000;
 
-/// How long a job waits for a trusted worker's run of another client.
+/// How long a job waits for a trusted worker's attempt of another client.
 const TRUSTED_MS: u64 = 3_600_000;
 
-/// A cheap stranger may be very slow, and only a run on another worker shows that. Until there was one, the default
-/// factor is added once for each such time that a job has waited, up to this many times the factor.
+/// A cheap stranger may be very slow, and only an attempt on another worker shows that. Until there was one, the
+/// default factor is added once for each such time that a job has waited, up to this many times the factor.
 const DOUBT_EVERY_MS: u64 = 30_000;
 const DOUBT_MAX: u32 = 16;
 
@@ -115,7 +115,7 @@ impl Survey<'_> {
             let (class, like) = (class(&job.spec), Likeness::of(job));
             let limits = job.spec.model().map(|_| job.spec.token_limits());
             let tokens = limits.map(|it| (it.input.checked_ilog2(), it.output.checked_ilog2()));
-            let is_particular = !job.runs.is_empty() || (tokens.is_some() && job.error.is_some());
+            let is_particular = !job.attempts.is_empty() || (tokens.is_some() && job.error.is_some());
             let sizes = (job.spec.timeout_secs, bytes_of(&job.spec).ilog2(), tokens);
             let key =
                 key((class, like.batch, sizes, job.ceiling(self.at).map(|it| it.0), is_particular.then_some(job.id)));
@@ -130,12 +130,15 @@ impl Survey<'_> {
 
     fn holds_last_job(&self, family: Key, worker: WorkerId) -> bool {
         let job = self.record.usages.family(family).and_then(|it| self.state.job(it.last_job(worker)?));
-        job.is_some_and(|job| job.attempt_of(worker).is_some() || (job.needs_attempt() && self.fleet.has_new_award(worker)))
+        job.is_some_and(|job| {
+            job.attempt_of(worker).is_some() || (job.needs_attempt() && self.fleet.has_new_award(worker))
+        })
     }
 
     fn group(&self, key: Key, class: Class, like: Likeness, job: &Arc<Job>) -> Group {
         let [least, guess, most] = sizes(&job.spec);
-        let known = self.record.usages.size(like).map(|size| Usage { runs: size.runs, ..size.zip(most, f64::min) });
+        let known =
+            self.record.usages.size(like).map(|size| Usage { attempts: size.attempts, ..size.zip(most, f64::min) });
         let mut group = Group {
             example: Arc::clone(job),
             like,
@@ -167,7 +170,7 @@ impl Survey<'_> {
         let (job, state) = (&group.example, self.state);
         let Some(held) = state.jobs_of(worker.id) else { return true };
         let is_worth_waiting = |held: &Arc<Job>| {
-            let won_at = held.attempt_of(worker.id).map(|run| run.award.assigned_at).unwrap_or_default();
+            let won_at = held.attempt_of(worker.id).map(|it| it.award.assigned_at).unwrap_or_default();
             match worker.standing.is_trusted {
                 true => {
                     self.at.since(won_at.max(job.queued_at)) <= TRUSTED_MS || Likeness::of(held).work == group.like.work
@@ -276,7 +279,7 @@ impl Group {
     }
 
     /// When a job stops waiting for `worker`: after half of the time that its deadline or its queue allows, and early
-    /// enough for two runs.
+    /// enough for two attempts.
     pub fn waits_until(&self, job: &Job, worker: WorkerId) -> Option<Timestamp> {
         let is_request = job.spec.model().is_some() || self.sellers.get(&worker).is_some_and(|it| it.serves_model);
         let for_queue = is_request.then(|| job.queued_at.after_ms(job.spec.queue_ms() / 2));

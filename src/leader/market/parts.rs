@@ -1,9 +1,9 @@
-//! The things that a run is billed for. Each is estimated by itself.
+//! The things that an attempt is billed for. Each is estimated by itself.
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Parts<T> {
-    /// Paid runs: each costs the fixed price.
-    pub runs: T,
+    /// Paid attempts: each costs the fixed price.
+    pub attempts: T,
     pub ms: T,
     /// Tokens in, for each one that was estimated.
     pub input: T,
@@ -14,7 +14,7 @@ pub(super) type Usage = Parts<f64>;
 
 impl<T: Copy> Parts<T> {
     pub const fn all(value: T) -> Self {
-        Self { runs: value, ms: value, input: value, output: value }
+        Self { attempts: value, ms: value, input: value, output: value }
     }
 
     pub fn map<U>(self, change: impl Fn(T) -> U) -> Parts<U> {
@@ -22,7 +22,7 @@ impl<T: Copy> Parts<T> {
     }
 
     pub fn zip<U, V>(self, other: Parts<U>, join: impl Fn(T, U) -> V) -> Parts<V> {
-        let (runs, ms) = (join(self.runs, other.runs), join(self.ms, other.ms));
-        Parts { runs, ms, input: join(self.input, other.input), output: join(self.output, other.output) }
+        let (attempts, ms) = (join(self.attempts, other.attempts), join(self.ms, other.ms));
+        Parts { attempts, ms, input: join(self.input, other.input), output: join(self.output, other.output) }
     }
 }

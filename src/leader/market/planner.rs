@@ -78,7 +78,7 @@ impl PlannerInput<'_> {
     /// Whether a job waits for something that a round cannot give it: the commit of its award, a far worker's bid, the
     /// return of its offline worker, or money.
     fn waits_for_something_else(&self, state: &State, job: &Job) -> bool {
-        let has_all_attempts = job.runs.len() >= job.attempts_max();
+        let has_all_attempts = job.attempts.len() >= job.attempts_max();
         self.pending_awards.holds(state, job.id)
             || job.waits_for_worker(self.at, self.has_ended)
             || (has_all_attempts && self.outage_waits.any(state, job, self.at))
@@ -427,7 +427,7 @@ fn lacks_only_room(state: &State, input: &PlannerInput<'_>, fleet: &Fleet, backo
 
 /// The workers that run or have run one of the redundant jobs. The auction spreads a job's other attempts away from them.
 fn workers_of_redundant_jobs(state: &State, jobs: &[Arc<Job>]) -> Vec<Arc<Worker>> {
-    let attempts = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.runs);
+    let attempts = jobs.iter().filter(|job| job.redundancy() > 1).flat_map(|job| &job.attempts);
     attempts.filter_map(|attempt| state.worker(attempt.award.worker)).cloned().collect()
 }
 

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use ciro_domain::jobs::attempt::Run;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::market::ranking::{self, MILLIONTHS};
 use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{Job, JobSpec, Price, State, Timestamp, Worker, WorkerId};
@@ -18,7 +18,7 @@ use super::parts::Usage;
 use super::usage::{Factors, NOISE};
 
 /// A worker that has room, and has made no bid for this long and this often, does not want the jobs. For a moment it may
-/// only be ending other runs.
+/// only be ending other attempts.
 const DECLINED_MS: u64 = 3_000;
 const DECLINED_TIMES: u32 = 3;
 
@@ -56,19 +56,19 @@ impl Terms {
     pub fn of(spec: &JobSpec, worker: &Worker, price: Price, hourly_part: Price) -> Self {
         let Some(prices) = worker.capabilities.token_prices(spec) else {
             let by_time = spec.part_by_time(price, hourly_part);
-            let (runs, ms) = (price.minus(by_time).0 as f64, by_time.0 as f64 / spec.timeout_ms() as f64);
-            return Self { price, per_unit: Usage { runs, ms, input: 0.0, output: 0.0 } };
+            let (attempts, ms) = (price.minus(by_time).0 as f64, by_time.0 as f64 / spec.timeout_ms() as f64);
+            return Self { price, per_unit: Usage { attempts, ms, input: 0.0, output: 0.0 } };
         };
         // The cost of the tokens is rounded up to a unit, and the bid can be any multiple of the declared prices.
         let unit = price.0 as f64 / prices.cost(spec.token_limits()).0.max(1) as f64;
         let [input, output] = [prices.input, prices.output].map(|per_million| per_million.0 as f64 / 1e6 * unit);
         let input = input * f64::from(spec.estimated_input_tokens());
-        Self { price, per_unit: Usage { runs: unit, ms: 0.0, input, output } }
+        Self { price, per_unit: Usage { attempts: unit, ms: 0.0, input, output } }
     }
 
-    pub fn of_run(job: &Job, run: &Run, worker: &Worker) -> Self {
-        let hourly_part = job.hourly_part(run).map(|part| part.amount).unwrap_or_default();
-        Self::of(&job.spec, worker, run.award.price, hourly_part)
+    pub fn of_attempt(job: &Job, attempt: &Attempt, worker: &Worker) -> Self {
+        let hourly_part = job.hourly_part(attempt).map(|part| part.amount).unwrap_or_default();
+        Self::of(&job.spec, worker, attempt.award.price, hourly_part)
     }
 
     /// No bill is limited to the bid, since a worker that uses more delivers nothing, or has lied.
@@ -77,8 +77,8 @@ impl Terms {
             let net = size.zip(NOISE, |size, noise| ((size - noise).max(noise / 100.0), noise));
             // The noise is taken off only a high factor. Otherwise a fast worker would seem free.
             let used = net.zip(factors, |(net, noise), factor| net * factor + noise * (factor - 1.0).max(0.0));
-            let Usage { runs, ms, input, output } = used.zip(self.per_unit, |used, price| used * price);
-            runs + ms + input + output
+            let Usage { attempts, ms, input, output } = used.zip(self.per_unit, |used, price| used * price);
+            attempts + ms + input + output
         };
         let factors = factors.at_prices(self.per_unit);
         let usual = bill(size, factors.expected);
@@ -97,8 +97,8 @@ impl Terms {
 pub(super) fn sizes(spec: &JobSpec) -> [Usage; 3] {
     let limits = spec.token_limits();
     let input = f64::from(limits.input) / f64::from(spec.estimated_input_tokens().max(1));
-    let least = Usage { runs: 1.0, ms: SHORT_MS, input: 1.0, output: SHORT_TOKENS.min(limits.output.into()) };
-    let most = Usage { runs: 1.0, ms: spec.timeout_ms() as f64, input, output: limits.output.into() };
+    let least = Usage { attempts: 1.0, ms: SHORT_MS, input: 1.0, output: SHORT_TOKENS.min(limits.output.into()) };
+    let most = Usage { attempts: 1.0, ms: spec.timeout_ms() as f64, input, output: limits.output.into() };
     [least, least.zip(most, |a, b| (a * b).sqrt()), most].map(|size| size.zip(NOISE, |size, noise| size + noise))
 }
 
@@ -108,7 +108,7 @@ impl Bills {
         self.extremes.into_iter().zip(others.extremes).any(|(own, other)| own > other * factor)
     }
 
-    /// An owner must learn whether its prices or its runs are the cause of a refusal.
+    /// An owner must learn whether its prices or its attempts are the cause of a refusal.
     pub fn reason(self, by_price: AwardRefusal) -> AwardRefusal {
         if self.has_excess && by_price != AwardRefusal::Comparison { AwardRefusal::BilledMore } else { by_price }
     }
@@ -204,9 +204,9 @@ impl LastBid {
 
     fn held(state: &State, kind: &str, worker: &Worker) -> Option<Self> {
         let job = state.jobs_of(worker.id)?.iter().filter_map(|id| state.job(*id)).find(|job| job.spec.kind == kind)?;
-        let run = job.attempt_of(worker.id)?;
-        let hourly_part = job.hourly_part(run).map(|part| part.amount).unwrap_or_default();
-        Some(Self::of(&job.spec, worker, run.award.price, hourly_part, run.award.assigned_at))
+        let attempt = job.attempt_of(worker.id)?;
+        let hourly_part = job.hourly_part(attempt).map(|part| part.amount).unwrap_or_default();
+        Some(Self::of(&job.spec, worker, attempt.award.price, hourly_part, attempt.award.assigned_at))
     }
 
     /// In doubt the estimate is high, so that it leaves out no fair bid.

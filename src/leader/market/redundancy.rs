@@ -1,6 +1,6 @@
 //! Admission of jobs with redundancy.
 //!
-//! A job of which some runs have returned results keeps their outputs until the other runs have
+//! A job of which some runs have returned results keeps their outputs until the other attempts have
 //! ended, and the total size of such outputs is bounded. So a job is started only if as many
 //! workers as its redundancy are there and fit it, busy or not. Jobs that have started always
 //! continue.
@@ -24,7 +24,7 @@ impl<'a> RedundancyGate<'a> {
     }
 
     pub(super) fn may_go_on(&mut self, job: &Job) -> bool {
-        job.spec.redundancy <= 1 || !job.runs.is_empty() || self.may_begin(&job.spec)
+        job.spec.redundancy <= 1 || !job.attempts.is_empty() || self.may_begin(&job.spec)
     }
 
     fn may_begin(&mut self, spec: &JobSpec) -> bool {

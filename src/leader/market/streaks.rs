@@ -25,10 +25,10 @@ use super::likeness::{Key, bound};
 const STREAK_MIN: f64 = 3.0;
 const BY_CHANCE: f64 = 0.001;
 
-/// A client's counts halve at this many runs.
+/// A client's counts halve at this many attempts.
 const ATTEMPTS_COUNTED: f64 = 256.0;
 
-/// The first pause lasts as long as the failed run, within these bounds.
+/// The first pause lasts as long as the failed attempt, within these bounds.
 const PAUSE_MIN_MS: u64 = 30_000;
 const PAUSE_MAX_MS: u64 = 3_600_000;
 
@@ -37,16 +37,16 @@ const SUSPECTS_MAX: usize = 32;
 
 #[derive(Default)]
 pub(super) struct Streaks {
-    clients: BTreeMap<Key, Runs>,
+    clients: BTreeMap<Key, Attempts>,
     streaks: BTreeMap<(Key, WorkerId), Streak>,
     paused: BTreeMap<Key, Arc<BTreeSet<WorkerId>>>,
     /// Whether a worker may have become broken since the last [`Self::notices`].
     has_news: bool,
 }
 
-/// The recent runs of one client's jobs of a type, on workers that have completed one since.
+/// The recent attempts of one client's jobs of a type, on workers that have completed one since.
 #[derive(Default)]
-struct Runs {
+struct Attempts {
     completed: f64,
     failed: f64,
     completed_at: Timestamp,
@@ -63,7 +63,7 @@ struct Streak {
     notice: Option<proto::Pause>,
 }
 
-impl Runs {
+impl Attempts {
     fn streak_min(&self) -> f64 {
         let share = self.failed / (self.failed + self.completed + 1.0);
         (BY_CHANCE.ln() / share.ln()).max(STREAK_MIN)
@@ -72,20 +72,20 @@ impl Runs {
 
 impl Streaks {
     pub fn completed(&mut self, work: Key, worker: WorkerId, at: Timestamp) {
-        let runs = self.clients.entry(work).or_default();
+        let attempts = self.clients.entry(work).or_default();
         let ended = self.streaks.remove(&(work, worker));
-        runs.failed += ended.map_or(0.0, |streak| f64::from(streak.failures).min(runs.streak_min()));
-        runs.completed += 1.0;
-        runs.completed_at = at;
-        if runs.completed + runs.failed >= ATTEMPTS_COUNTED {
-            (runs.completed, runs.failed) = (runs.completed / 2.0, runs.failed / 2.0);
+        attempts.failed += ended.map_or(0.0, |streak| f64::from(streak.failures).min(attempts.streak_min()));
+        attempts.completed += 1.0;
+        attempts.completed_at = at;
+        if attempts.completed + attempts.failed >= ATTEMPTS_COUNTED {
+            (attempts.completed, attempts.failed) = (attempts.completed / 2.0, attempts.failed / 2.0);
         }
-        bound(&mut self.clients, |runs| runs.completed_at);
+        bound(&mut self.clients, |attempts| attempts.completed_at);
         self.has_news |= self.paused.contains_key(&work);
     }
 
     pub fn failed(&mut self, work: Key, worker: WorkerId, job: &Job, run_ms: u64, at: Timestamp) {
-        let streak_min = self.clients.get(&work).map_or(STREAK_MIN, Runs::streak_min);
+        let streak_min = self.clients.get(&work).map_or(STREAK_MIN, Attempts::streak_min);
         let is_broken = self.is_broken(work, worker);
         let streak = self.streaks.entry((work, worker)).or_insert(Streak { began_at: at, ..Streak::default() });
         streak.failures += 1;
@@ -104,7 +104,7 @@ impl Streaks {
     /// Whether the worker has been paused, and another one has completed such a job since its streak began.
     pub fn is_broken(&self, work: Key, worker: WorkerId) -> bool {
         let streak = self.streaks.get(&(work, worker)).filter(|streak| streak.paused_until > streak.began_at);
-        streak.zip(self.clients.get(&work)).is_some_and(|(streak, runs)| runs.completed_at >= streak.began_at)
+        streak.zip(self.clients.get(&work)).is_some_and(|(streak, attempts)| attempts.completed_at >= streak.began_at)
     }
 
     /// Ends the pauses that are over, and those of workers that have completed a job.

@@ -26,7 +26,7 @@ fn is_private(job: &Job) -> bool {
 }
 
 fn needs_tailoring(state: &State, job: &Job) -> bool {
-    let is_compared = job.redundancy() > 1 && !job.runs.is_empty();
+    let is_compared = job.redundancy() > 1 && !job.attempts.is_empty();
     let is_for_admitted = job.spec.secrets_file().is_some() && !state.access().is_closed();
     is_private(job) || job.spec.check().is_some() || is_compared || is_for_admitted
 }

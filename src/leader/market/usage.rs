@@ -37,9 +37,9 @@ use super::likeness::{Key, Likeness, bound, key};
 use super::parts::{Parts, Usage};
 
 /// Added to every usage, so that the noise of small values does not count.
-pub(super) const NOISE: Usage = Usage { runs: 0.0, ms: 100.0, input: 0.1, output: 4.0 };
+pub(super) const NOISE: Usage = Usage { attempts: 0.0, ms: 100.0, input: 0.1, output: 4.0 };
 
-/// A record fades with this many completed runs of its program.
+/// A record fades with this many completed attempts of its program.
 const MEMORY_ATTEMPTS: u32 = 500;
 
 /// The lowest factor of a stranger, or junk that it returns at once would make any price look low.
@@ -61,7 +61,8 @@ pub(super) struct Usages {
     batches: BTreeMap<Key, Batch>,
     programs: BTreeMap<Key, Program>,
     families: BTreeMap<Key, Family>,
-    /// When a worker's first run with a [setup](Likeness::setup) ended. The runs that began before that are *cold*.
+    /// When a worker's first attempt with a [setup](Likeness::setup) ended. The attempts that began before that are
+    /// *cold*.
     first_ends: BTreeMap<(Key, WorkerId), Timestamp>,
     /// The last programs that a worker has served with a model.
     clients: BTreeMap<Key, (Timestamp, VecDeque<Key>)>,
@@ -84,8 +85,8 @@ pub(super) struct PaidAttempt {
 
 #[derive(Default)]
 struct Program {
-    /// Completed runs.
-    runs: u32,
+    /// Completed attempts.
+    attempts: u32,
     /// The last ones to have come.
     strangers: VecDeque<WorkerId>,
     at: Timestamp,
@@ -96,7 +97,7 @@ struct Program {
 pub(super) struct Factors {
     pub expected: Usage,
     pub hoped: Usage,
-    /// Its last run was cold, so the next one may be much faster.
+    /// Its last attempt was cold, so the next one may be much faster.
     pub is_cold: bool,
     /// The prices at which a stranger has shown these factors.
     prices: Option<Usage>,
@@ -115,21 +116,21 @@ impl Factors {
 }
 
 impl Usages {
-    pub fn note(&mut self, run: &PaidAttempt) {
-        let PaidAttempt { like, worker, is_completed, ended, .. } = *run;
-        self.count(run);
-        self.family_mut(like, ended).note_attempt(run);
+    pub fn note(&mut self, attempt: &PaidAttempt) {
+        let PaidAttempt { like, worker, is_completed, ended, .. } = *attempt;
+        self.count(attempt);
+        self.family_mut(like, ended).note_attempt(attempt);
         let size = self.size(like);
-        let fresh = || Record::new(run, self.runs(like.program));
+        let fresh = || Record::new(attempt, self.runs(like.program));
         let mut record = self.record(like.program, worker).unwrap_or_else(fresh);
         let first_end = self.first_ends.get(&(like.setup, worker)).copied();
         let has_strangers = self.programs.get(&like.program).is_some_and(|it| !it.strangers.is_empty());
-        record.add(run, size.unwrap_or(run.guess), first_end, has_strangers);
+        record.add(attempt, size.unwrap_or(attempt.guess), first_end, has_strangers);
         self.first_ends.entry((like.setup, worker)).or_insert(ended);
         let batch = self.batches.entry(like.batch).or_insert_with(|| Batch::after(size));
         batch.at = ended;
         if is_completed {
-            batch.add(record.vote(run));
+            batch.add(record.vote(attempt));
             self.families.entry(like.family()).or_default().last_size = batch.size;
         }
         self.records.insert((like.program, worker), record);
@@ -141,7 +142,7 @@ impl Usages {
     /// Counts the run for its program, and for its worker's model.
     fn count(&mut self, &PaidAttempt { like, worker, is_trusted, is_completed, ended, .. }: &PaidAttempt) {
         let program = self.programs.entry(like.program).or_default();
-        (program.runs, program.at) = (program.runs.saturating_add(is_completed.into()), ended);
+        (program.attempts, program.at) = (program.attempts.saturating_add(is_completed.into()), ended);
         if !is_trusted && !self.records.contains_key(&(like.program, worker)) {
             push(&mut program.strangers, worker);
         }
@@ -182,7 +183,7 @@ impl Usages {
         second.is_some_and(|((program, _), _)| *program == like.program)
     }
 
-    /// A process that was kept for such jobs has ended if its last run did before `kept_since`.
+    /// A process that was kept for such jobs has ended if its last attempt did before `kept_since`.
     pub fn factors(&self, like: Likeness, worker: &Worker, kept_since: Timestamp) -> Factors {
         let is_trusted = worker.standing.is_trusted;
         let record = self.record(like.program, worker.id);
@@ -196,7 +197,7 @@ impl Usages {
         }
         let prices = record.filter(|_| !is_trusted).map(|it| it.prices);
         let speed = if is_trusted { 0.0 } else { STRANGER_MIN };
-        let least = Usage { runs: 1.0, ms: speed, ..self.of_clients(like, worker.id).map(|it| it.max(speed)) };
+        let least = Usage { attempts: 1.0, ms: speed, ..self.of_clients(like, worker.id).map(|it| it.max(speed)) };
         Factors { expected: expected.zip(least, f64::max), hoped: hoped.zip(least, f64::max), is_cold, prices }
     }
 
@@ -224,7 +225,7 @@ impl Usages {
     }
 
     fn runs(&self, program: Key) -> u32 {
-        self.programs.get(&program).map_or(0, |it| it.runs)
+        self.programs.get(&program).map_or(0, |it| it.attempts)
     }
 }
 
@@ -241,7 +242,7 @@ fn median(all: Vec<Usage>, least: usize) -> Option<Usage> {
         *Vec::from_iter(all.iter().map(part)).select_nth_unstable_by((all.len() - 1) / 2, f64::total_cmp).1
     };
     let parts: Parts<fn(&Usage) -> f64> =
-        Parts { runs: |it| it.runs, ms: |it| it.ms, input: |it| it.input, output: |it| it.output };
+        Parts { attempts: |it| it.attempts, ms: |it| it.ms, input: |it| it.input, output: |it| it.output };
     (all.len() >= least).then(|| parts.map(middle))
 }
 

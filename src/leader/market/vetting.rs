@@ -26,7 +26,7 @@ const RETURNS_MAX: usize = 8;
 /// The reasons not to give a job to a worker. Earlier fields weigh more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Doubt {
-    /// How many runs of the job may be of the same owner, by payout address or because both keys are new.
+    /// How many attempts of the job may be of the same owner, by payout address or because both keys are new.
     same_owner: usize,
     /// The worker is [paused](super::streaks) for such jobs.
     keeps_failing: bool,
@@ -126,12 +126,13 @@ impl Limit {
     /// A limit that accepts no doubt.
     pub fn strictest(state: &State, job: &Job) -> Self {
         let compares = job.redundancy() > 1;
-        let runs = job.runs.iter().filter(|run| compares && !run.is_disconnected() && !job.was_trusted(run.attempt));
+        let attempts =
+            job.attempts.iter().filter(|it| compares && !it.is_disconnected() && !job.was_trusted(it.number));
         let voter = |id| Voter {
             payout_address: state.payout_address(id),
             is_new: !state.worker(id).is_some_and(|worker| worker.is_proven()),
         };
-        Self { doubt: Doubt::default(), paused: None, voters: runs.map(|run| voter(run.award.worker)).collect() }
+        Self { doubt: Doubt::default(), paused: None, voters: attempts.map(|it| voter(it.award.worker)).collect() }
     }
 
     /// Whether the job's past sets it apart from the others of its class.
@@ -189,7 +190,7 @@ pub(super) fn is_passed_around(job: &Job) -> bool {
 
 /// Whether a stranger's failure would end the job.
 pub(super) fn is_last_attempt(job: &Job) -> bool {
-    let lost = job.runs.iter().filter(|run| run.is_disconnected()).count();
+    let lost = job.attempts.iter().filter(|it| it.is_disconnected()).count();
     let is_repeat = job.spec.is_metered() && job.failures > 0 && !job.may_repeat_early_failure();
     // A second worker that says that no retry can help is believed.
     let was_given_up = job.failures > 0 && job.history.iter().any(|line| line.cause == Cause::Failed);

@@ -69,7 +69,8 @@ impl<'a> Awaited<'a> {
         if !is_particular && !self.vetting.earned.limits_any() {
             return None;
         }
-        limit.doubt = if is_particular || !job.runs.is_empty() || self.passes.0.contains_key(&(job.id, job.attempt)) {
+        limit.doubt = if is_particular || !job.attempts.is_empty() || self.passes.0.contains_key(&(job.id, job.attempt))
+        {
             self.least_doubt(job, &limit)?
         } else {
             (*self.by_class.borrow_mut().entry(class(&job.spec)).or_insert_with(|| self.least_doubt(job, &limit)))?
@@ -168,6 +169,8 @@ impl Passes {
 
     /// Forgets the jobs that wait no more.
     pub fn forget(&mut self, state: &State) {
-        self.0.retain(|(id, attempt), _| state.job(*id).is_some_and(|job| job.attempt == *attempt && job.needs_attempt()));
+        self.0.retain(|(id, attempt), _| {
+            state.job(*id).is_some_and(|job| job.attempt == *attempt && job.needs_attempt())
+        });
     }
 }

@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ciro_consensus as consensus;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::job::Cause;
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::journal::kafka::{OutputTopic, QueuedDeadLetter};
 use ciro_domain::journal::{Entry, Event};
 use ciro_domain::workers::worker::WorkerState;
@@ -91,8 +91,8 @@ pub(super) struct Awarded {
     pub job: JobId,
     pub attempt: u32,
     pub worker: WorkerId,
-    /// `None` if the run is over and no longer kept.
-    pub run: Option<Run>,
+    /// `None` if the attempt is over and no longer kept.
+    pub record: Option<Attempt>,
 }
 
 /// Entries of the journal that are published together.
@@ -209,13 +209,14 @@ impl Fact {
 /// `None` if the entry is a dead letter that an operator has dropped since.
 fn fact(state: &State, entry: &Entry) -> Option<Fact> {
     Some(match entry.event {
-        Event::Job { job, cause: Cause::Awarded, attempt, worker: Some(worker), .. } => {
-            let known = state.job(job).and_then(|job| job.runs.iter().find(|run| run.attempt == attempt));
-            Fact::Awarded(Awarded { job, attempt, worker, run: known.cloned() })
+        Event::Job { job, cause: Cause::Awarded, attempt: number, worker: Some(worker), .. } => {
+            let known = state.job(job).and_then(|job| job.attempts.iter().find(|it| it.number == number));
+            Fact::Awarded(Awarded { job, attempt: number, worker, record: known.cloned() })
         }
-        Event::Job { job, state: ended, attempt, cause, worker } => {
+        Event::Job { job, state: ended, attempt: number, cause, worker } => {
             let index = entry.index;
-            let mut ended = Ended { job, state: ended, attempt, cause, worker, index, details: None, output: None };
+            let mut ended =
+                Ended { job, state: ended, attempt: number, cause, worker, index, details: None, output: None };
             ended.look_up(state, entry.at);
             Fact::Ended(ended)
         }

@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use ciro_base::wire::proto::kafka::v1 as proto;
+use ciro_domain::jobs::attempt::{Attempt, Vote};
 use ciro_domain::jobs::job::{Award, JobError, Outcome, Source};
-use ciro_domain::jobs::attempt::{Run, Vote};
 use ciro_domain::workers::worker::WorkerState;
 use ciro_domain::{Job, JobId, JobState, Timestamp, Worker, WorkerId};
 use ciro_kafka::{Message, Options, Topics};
@@ -76,7 +76,7 @@ impl RecordEncoder {
     }
 
     fn assigned(&self, item: &Item, awarded: &Awarded) -> Message {
-        let price = awarded.run.as_ref().map(|run| run.award.price.to_string());
+        let price = awarded.record.as_ref().map(|it| it.award.price.to_string());
         let event = proto::WorkerEvent {
             r#type: proto::WorkerEventType::Assigned.into(),
             job_id: awarded.job.to_string(),
@@ -138,7 +138,7 @@ fn of_job(job: &Job, inline: Option<&[u8]>) -> proto::JobResult {
         outcome: accepted.map(|outcome| of_outcome(job, outcome, inline)),
         error: job.error.as_deref().map(of_error),
         redundancy: u32::from(job.spec.redundancy),
-        runs: job.runs.iter().map(|run| of_run(job, run)).collect(),
+        runs: job.attempts.iter().map(|it| of_attempt(job, it)).collect(),
         receipt: accepted.map(|outcome| of_receipt(outcome, leading)),
         submitted_at_ms: job.submitted_at.0,
         check_state: job.check_state().unwrap_or_default().to_owned(),
@@ -161,23 +161,23 @@ fn of_outcome(job: &Job, outcome: &Outcome, inline: Option<&[u8]>) -> proto::Out
     }
 }
 
-fn of_run(job: &Job, run: &Run) -> proto::Run {
+fn of_attempt(job: &Job, attempt: &Attempt) -> proto::Run {
     let accepted = job.outcome.as_ref();
-    let sole = accepted.filter(|outcome| outcome.attempt == run.attempt);
-    let brought = run.output().or(sole);
+    let sole = accepted.filter(|outcome| outcome.attempt == attempt.number);
+    let brought = attempt.output().or(sole);
     let agrees = |outcome: &Outcome| accepted.is_some_and(|accepted| accepted.output_sha256 == outcome.output_sha256);
-    let (vote, error) = match (brought, run.vote()) {
+    let (vote, error) = match (brought, attempt.vote()) {
         (Some(outcome), _) if agrees(outcome) => (proto::Vote::Agreed, None),
         (Some(_), _) => (proto::Vote::Disagreed, None),
         (None, Some(Vote::Failure(error))) => (proto::Vote::Failed, Some(of_error(error))),
         (None, _) => (proto::Vote::None, None),
     };
     proto::Run {
-        attempt: run.attempt,
-        worker_id: run.award.worker.to_string(),
-        price: run.award.price.to_string(),
-        assigned_at_ms: run.award.assigned_at.0,
-        started_at_ms: or_never(run.award.started_at),
+        attempt: attempt.number,
+        worker_id: attempt.award.worker.to_string(),
+        price: attempt.award.price.to_string(),
+        assigned_at_ms: attempt.award.assigned_at.0,
+        started_at_ms: or_never(attempt.award.started_at),
         vote: vote.into(),
         output_sha256: brought.map(|outcome| outcome.output_sha256.to_string()).unwrap_or_default(),
         signature: brought.map(|outcome| Bytes::copy_from_slice(&outcome.signature)).unwrap_or_default(),
@@ -189,14 +189,14 @@ fn of_error(error: &JobError) -> proto::Error {
     proto::Error { code: error.code.clone(), detail: error.detail.clone() }
 }
 
-fn of_receipt(outcome: &Outcome, run: Option<&Run>) -> proto::Receipt {
+fn of_receipt(outcome: &Outcome, attempt: Option<&Attempt>) -> proto::Receipt {
     proto::Receipt {
         attempt: outcome.attempt,
         worker_id: outcome.worker.to_string(),
         worker_public_key: Bytes::copy_from_slice(&outcome.worker.0),
         signature: Bytes::copy_from_slice(&outcome.signature),
         output_sha256: outcome.output_sha256.to_string(),
-        award: run.map(|run| of_award(&run.award)),
+        award: attempt.map(|it| of_award(&it.award)),
     }
 }
 

@@ -387,9 +387,9 @@ fn stage_request<'a>(state: &'a State, entry: &Entry) -> Option<StageRequest<'a>
     let (job, stage) = Stage::of(&entry.event)?;
     let Event::Job { worker, attempt, .. } = entry.event else { return None };
     let job = state.job(job)?;
-    // An earlier end of the job, before a retry by command, has a lower attempt than the metered run.
+    // An earlier end of the job, before a retry by command, has a lower number than the metered attempt.
     let metered_attempt = job.bill().filter(|bill| bill.used_ms().is_some()).and_then(|bill| bill.main_attempt);
-    let is_metered_end = metered_attempt.is_some_and(|run| run.attempt <= attempt);
+    let is_metered_end = metered_attempt.is_some_and(|it| it.number <= attempt);
     let stage = if stage == Stage::Refund && is_metered_end { Stage::Settle } else { stage };
     Some(StageRequest { seq: entry.seq, stage, job, worker })
 }

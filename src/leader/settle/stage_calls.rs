@@ -108,7 +108,7 @@ impl SettlementContext {
     fn settle(&self, state: &State, request: StageRequest) -> StageResult {
         let job = request.job;
         let Some(bill) = job.bill() else { return StageResult::Nothing };
-        let Some(worker) = bill.main_attempt.map(|run| run.award.worker) else { return StageResult::Nothing };
+        let Some(worker) = bill.main_attempt.map(|it| it.award.worker) else { return StageResult::Nothing };
         // A metered job may pay without a result. Its digest is then zero.
         let output = job.outcome.as_ref().map(|accepted| accepted.output_sha256).unwrap_or_default();
         let duration_ms = bill.used_ms().or(job.outcome.as_ref().map(|accepted| accepted.duration_ms));
@@ -204,8 +204,8 @@ pub(super) fn can_be_paid(state: &State, item: &JobStage) -> bool {
     unknown.all(|(worker, _)| payout(state, *worker) != Payout::Unknown)
 }
 
-/// The workers to pay, each with the price of its run. The worker of the accepted result is included even if its price
-/// is 0, so that the contract accepts the result from a worker whose assignment it has not seen.
+/// The workers to pay, each with the price of its attempt. The worker of the accepted result is included even if its
+/// price is 0, so that the contract accepts the result from a worker whose assignment it has not seen.
 fn shares(bill: &Bill<'_>, accepted: WorkerId) -> Vec<Share> {
     let paid = bill.shares().into_iter().filter(|(worker, amount)| amount.0 > 0 || *worker == accepted);
     paid.map(|(worker, amount)| Share { worker, amount: amount.0 }).collect()
@@ -214,7 +214,7 @@ fn shares(bill: &Bill<'_>, accepted: WorkerId) -> Vec<Share> {
 /// The workers that are paid for a job. Those that are paid nothing need no address.
 fn paid_workers(job: &Job) -> BTreeSet<WorkerId> {
     let lines = job.bill().into_iter().flat_map(|bill| bill.lines);
-    lines.filter(|line| line.amount.0 > 0).map(|line| line.run.award.worker).collect()
+    lines.filter(|line| line.amount.0 > 0).map(|line| line.attempt.award.worker).collect()
 }
 
 fn has_payee(item: &JobStage, worker: WorkerId) -> bool {

@@ -84,7 +84,7 @@ fn rebuild(state: &State, context: SettlementContext, known: &FinishedTransactio
             gone.push(*id);
             continue;
         };
-        let worker = job.runs.last().map(|run| run.award.worker);
+        let worker = job.attempts.last().map(|it| it.award.worker);
         let links = state.chain().settlement(*id).map(|settlement| settlement.links.as_slice()).unwrap_or_default();
         for link in links.iter().filter(|link| link.hash == known.hash && link.confirmation.is_some()) {
             let request = StageRequest { seq: link.seq, stage: link.stage, job, worker };

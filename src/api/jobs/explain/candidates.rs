@@ -177,7 +177,7 @@ fn fit_of(
         .into_iter()
         .chain(places.obstacle(&job.spec, worker));
     let mut lacks: Vec<MisfitBody> = unmet.map(body).collect();
-    lacks.extend(job.has_worker(worker.id).then(has_run));
+    lacks.extend(job.has_worker(worker.id).then(has_attempt));
     lacks.extend(is_too_old(&worker.version).then(|| MisfitBody {
         requirement: "version".to_owned(),
         wanted: format!("{FLOOR_RELEASE} or later"),
@@ -230,7 +230,7 @@ fn is_present(state: WorkerState) -> bool {
 }
 
 /// The requirement that a worker misses if it already has a run of the job.
-fn has_run() -> MisfitBody {
+fn has_attempt() -> MisfitBody {
     let (wanted, offered) = ("a worker without a run of this job".to_owned(), "one".to_owned());
     MisfitBody { requirement: "redundancy".to_owned(), wanted, offered }
 }

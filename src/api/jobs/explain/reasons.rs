@@ -176,10 +176,10 @@ pub fn low_balance(state: &State, job: &Job) -> Option<String> {
 /// Names the offline worker that the job waits for, if there is one.
 pub(super) fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
     let is_last = !job.needs_attempt();
-    let run = job.held_attempts().find(|run| run.is_disconnected() && (is_last || job.is_in_grace(run, now)))?;
-    let (worker, grace) = (run.award.worker, job.grace_until(run)?);
-    let which = if is_last { "the last attempt".to_owned() } else { format!("attempt {}", run.attempt) };
-    let until = json_format::time(if is_last { grace.max(run.award.lease_until) } else { grace });
+    let attempt = job.held_attempts().find(|it| it.is_disconnected() && (is_last || job.is_in_grace(it, now)))?;
+    let (worker, grace) = (attempt.award.worker, job.grace_until(attempt)?);
+    let which = if is_last { "the last attempt".to_owned() } else { format!("attempt {}", attempt.number) };
+    let until = json_format::time(if is_last { grace.max(attempt.award.lease_until) } else { grace });
     Some(format!(
         "worker {worker}, which has {which}, does not answer; the attempt continues if the worker is back by {until}"
     ))
@@ -188,10 +188,10 @@ pub(super) fn silent_worker(job: &Job, now: Timestamp) -> Option<String> {
 /// Says what the job waits for, if a run of it waits for the end of an outage.
 pub(super) fn outage(state: &State, job: &Job, now: Timestamp) -> Option<String> {
     let waits = OutageWaits::default();
-    let (run, OutageWait { until, has_other_worker }) =
-        job.held_attempts().find_map(|run| Some((run, waits.of(state, job, run, now)?)))?;
-    let (worker, attempt, until) = (run.award.worker, run.attempt, json_format::time(until));
-    let silence = format!("worker {worker}, which has attempt {attempt}, does not answer");
+    let (attempt, OutageWait { until, has_other_worker }) =
+        job.held_attempts().find_map(|it| Some((it, waits.of(state, job, it, now)?)))?;
+    let (worker, number, until) = (attempt.award.worker, attempt.number, json_format::time(until));
+    let silence = format!("worker {worker}, which has attempt {number}, does not answer");
     Some(match has_other_worker {
         true => format!("{silence}; the attempt continues if the worker is back by {until}"),
         false if !job.may_start_again() => format!(
@@ -213,7 +213,7 @@ pub(super) fn offer(job: &Job, workers: &Candidates, lacks_room: bool) -> (Offer
     }
     let all = counted(known, "worker");
     let none = if known == 1 { "no worker".to_owned() } else { format!("none of {all}") };
-    if fitting == 0 && !job.runs.is_empty() {
+    if fitting == 0 && !job.attempts.is_empty() {
         let detail = format!("{none} meets the job's requirements without already having a run of it");
         return (Offer::NoWorkerFits, detail);
     }
@@ -232,7 +232,7 @@ pub(super) fn offer(job: &Job, workers: &Candidates, lacks_room: bool) -> (Offer
         return (Offer::NoWorkerAvailable, format!("{fit}, but none of them can take a job now{causes}"));
     }
     let asked = job.redundancy();
-    if job.runs.is_empty() && eligible < asked {
+    if job.attempts.is_empty() && eligible < asked {
         let detail =
             format!("the job needs {asked} workers at the same time, but only {eligible} of {known} can run it now");
         return (Offer::NoWorkerAvailable, detail);

@@ -14,7 +14,7 @@ fn is_paid_answer(job: &Job) -> bool {
 
 /// Whether the attempt has ended without a result, so that further bytes of its answer would be free.
 pub(super) fn is_withheld(job: &Job, attempt: u32) -> bool {
-    let is_running = !job.state.is_final() && job.run(attempt).is_some();
+    let is_running = !job.state.is_final() && job.held_attempt(attempt).is_some();
     is_paid_answer(job) && !is_running && job.outcome.as_ref().is_none_or(|outcome| outcome.attempt != attempt)
 }
 

@@ -173,7 +173,7 @@ fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>,
         let detail = format!("job {id} has redundancy, so its logs are shown when it has ended");
         return Ok((wanted, Source::Later(Problem::new(Code::NotFinished, detail))));
     }
-    let attempt = wanted.or(job.leading_attempt().map(|run| run.attempt)).unwrap_or(job.attempt.max(1));
+    let attempt = wanted.or(job.leading_attempt().map(|it| it.number)).unwrap_or(job.attempt.max(1));
     if attempt > job.attempt {
         let detail = format!("job {id} is {} and has no attempt {attempt}", job.state.as_str());
         let unknown = Problem::new(Code::UnknownAttempt, detail);
@@ -188,13 +188,13 @@ fn locate(state: &State, job: &Job, wanted: Option<u32>) -> Result<(Option<u32>,
     let forgotten = || Problem::new(Code::NoLog, format!("the job's history no longer has attempt {attempt}"));
     let worker = job.worker_of(attempt).ok_or_else(forgotten)?;
     let is_online = state.worker(worker).is_some_and(|worker| worker.verdict != Liveness::Offline);
-    let is_held = job.run(attempt).is_some();
+    let is_held = job.held_attempt(attempt).is_some();
     Ok((Some(attempt), Source::Worker { worker, attempt, is_held, is_online }))
 }
 
 /// A log has the standard output, which the client of a checked job gets only when it pays for it.
 fn hidden(job: &Job, attempt: u32) -> Result<Source, Problem> {
-    if job.lot().is_some() && job.runs.iter().any(|run| run.attempt == attempt) {
+    if job.lot().is_some() && job.attempts.iter().any(|it| it.number == attempt) {
         let detail = format!("a stranger has attempt {attempt}, so its log is shown when its lot has passed the check");
         return Ok(Source::Later(Problem::new(Code::NotFinished, detail)));
     }

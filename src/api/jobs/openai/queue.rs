@@ -18,7 +18,7 @@ use crate::jobs::explain::low_balance;
 use crate::problem::{Code, Problem};
 
 pub(super) fn running(job: &Job) -> Option<u32> {
-    job.attempts_in_force().next().map(|run| run.attempt)
+    job.attempts_in_force().next().map(|it| it.number)
 }
 
 /// Completes when the attempt is no longer in force.
@@ -88,7 +88,7 @@ fn has_other_worker(api: &Api, state: &State, job: &Job) -> bool {
 pub(super) async fn end_silence(api: &Api, id: JobId, attempt: u32, patience: Patience) {
     let command = api.client().read(|state| {
         let job = state.job(id).filter(|_| state.files().produced_by(id, attempt).is_none())?;
-        let worker = job.run(attempt)?.award.worker;
+        let worker = job.held_attempt(attempt)?.award.worker;
         if patience.is_default && !has_other_worker(api, state, job) {
             return Some(Command::Model(ModelCommand::Excuse { job: id }));
         }

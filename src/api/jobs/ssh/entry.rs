@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ciro_base::clock;
 use ciro_domain::access::{AccessError, ClientId, Identity, Right};
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::job::Source;
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::{Digest, Job, JobId, JobState, State, WorkerId};
 use tokio::time::sleep;
 
@@ -54,12 +54,19 @@ impl Entry {
             }
             checked => checked?,
         }
-        let run = attempt_to_enter(state, job)?;
+        let attempt = attempt_to_enter(state, job)?;
         let client = match job.source {
             Source::Client(client) => state.access().client_name(client).unwrap_or_default().to_owned(),
             Source::Api | Source::Kafka | Source::Chain => String::new(),
         };
-        Ok(Self { job: job.id, source: job.source, attempt: run.attempt, worker: run.award.worker, client, caller })
+        Ok(Self {
+            job: job.id,
+            source: job.source,
+            attempt: attempt.number,
+            worker: attempt.award.worker,
+            client,
+            caller,
+        })
     }
 
     pub fn check_caller(&self, state: &State) -> Result<(), Problem> {
@@ -103,7 +110,7 @@ impl Entry {
     /// Returns the time that the worker has to end the pipe.
     async fn attempt_ended(&self, api: &Api) -> Duration {
         let time_left = |state: &State| match state.job(self.job) {
-            Some(job) if job.run(self.attempt).is_some() => None,
+            Some(job) if job.held_attempt(self.attempt).is_some() => None,
             Some(job) if job.state == JobState::Cancelled => {
                 Some(AFTER_CANCEL + Duration::from_secs(job.spec.save_grace_secs().unwrap_or(0).into()))
             }
@@ -142,16 +149,16 @@ impl Caller {
 }
 
 /// The refusals that waiting does not change come first.
-fn attempt_to_enter<'a>(state: &State, job: &'a Job) -> Result<&'a Run, Problem> {
+fn attempt_to_enter<'a>(state: &State, job: &'a Job) -> Result<&'a Attempt, Problem> {
     if job.spec.ssh().is_none() {
         return Err(Problem::new(Code::SshNotPermitted, "the job was submitted without the field ssh"));
     }
     let not_running = || Problem::new(Code::NotRunning, format!("the job is {}", job.state.as_str()));
-    let run = job.held_attempts().last().ok_or_else(not_running)?;
-    let (id, kind) = (run.award.worker, &job.spec.kind);
+    let attempt = job.held_attempts().last().ok_or_else(not_running)?;
+    let (id, kind) = (attempt.award.worker, &job.spec.kind);
     if state.worker(id).is_some_and(|worker| !worker.capabilities.allows_ssh(kind)) {
         let detail = format!("the owner of worker {id} does not allow SSH into jobs of the type {kind}");
         return Err(Problem::new(Code::SshNotAllowed, detail));
     }
-    run.award.started_at.map(|_| run).ok_or_else(not_running)
+    attempt.award.started_at.map(|_| attempt).ok_or_else(not_running)
 }

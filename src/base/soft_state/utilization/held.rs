@@ -31,13 +31,13 @@ pub struct GpuLoad {
 impl HeldGpus {
     pub fn of(state: &State, heartbeats: &Heartbeats, now: Instant) -> Self {
         let mut all = Self::default();
-        for (job, run) in state.held_attempts() {
+        for (job, attempt) in state.held_attempts() {
             let gpus = job.spec.resources().map_or(0, |reserved| reserved.gpus);
             if gpus == 0 {
                 continue;
             }
-            let worker = run.award.worker;
-            let load = GpuLoad::of(gpus, heartbeats.utilization(worker, (job.id, run.attempt), now));
+            let worker = attempt.award.worker;
+            let load = GpuLoad::of(gpus, heartbeats.utilization(worker, (job.id, attempt.number), now));
             all.by_worker.entry(worker).or_default().add(load);
             all.by_client.entry(state.claimant(job)).or_default().add(load);
         }

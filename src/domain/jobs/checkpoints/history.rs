@@ -164,7 +164,7 @@ impl Job {
         let listed = self.spec.checkpoints().iter().rev().filter(move |it| notes.is_none() || !it.is_suspect);
         let held = listed.take(if notes.is_some() { HELD_MAX } else { usize::MAX }).map(|it| it.file);
         let arriving =
-            notes.and_then(|it| it.arriving.as_ref()).filter(|((attempt, _), _)| self.run(*attempt).is_some());
+            notes.and_then(|it| it.arriving.as_ref()).filter(|((attempt, _), _)| self.held_attempt(*attempt).is_some());
         held.chain(arriving.into_iter().flat_map(|(_, parts)| parts.iter().copied()))
     }
 

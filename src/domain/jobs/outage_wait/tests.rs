@@ -14,7 +14,7 @@ const JOB: JobId = JobId([1; 16]);
 const HOLDER: WorkerId = PeerId([1; 32]);
 const OTHER: WorkerId = PeerId([2; 32]);
 
-/// Times are seconds since the start of the run.
+/// Times are seconds since the start of the attempt.
 struct Scene {
     state: State,
     start: Timestamp,
@@ -52,7 +52,7 @@ impl Scene {
     }
 
     fn end_of_wait(&self, job: &Job, secs: u64) -> Option<u64> {
-        let wait = OutageWaits::default().of(&self.state, job, &job.runs[0], self.start.after_ms(secs * 1_000))?;
+        let wait = OutageWaits::default().of(&self.state, job, &job.attempts[0], self.start.after_ms(secs * 1_000))?;
         Some(wait.until.since(self.start) / 1_000)
     }
 }
@@ -87,7 +87,7 @@ fn a_run_gets_its_grace_and_at_least_a_minute_from_the_return_of_another_worker(
 fn a_run_that_is_offered_to_others_stays_until_one_of_them_takes_it() {
     let mut scene = Scene::new("sha256");
     scene.set(5, HOLDER, Liveness::Offline);
-    let stays = |job: &Job, secs: u64| job.awaits_takeover(&job.runs[0], scene.start.after_ms(secs * 1_000));
+    let stays = |job: &Job, secs: u64| job.awaits_takeover(&job.attempts[0], scene.start.after_ms(secs * 1_000));
     let mut job = scene.job();
     assert_eq!([3_600, 86_460].map(|secs| stays(&job, secs)), [true, false]);
     job.failures = job.failures_max() - 1;

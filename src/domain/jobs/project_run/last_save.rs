@@ -138,21 +138,22 @@ impl Job {
 
     fn has_had_attempt(&self, attempt: u32, worker: WorkerId) -> bool {
         let is_in_history = self.history.iter().any(|line| line.attempt == attempt && line.worker == Some(worker));
-        let has_run = self.run(attempt).is_some_and(|run| run.award.worker == worker);
+        let has_run = self.held_attempt(attempt).is_some_and(|it| it.award.worker == worker);
         let has_offered = self.spec.last_save(attempt).is_some_and(|save| save.offer.worker == worker);
         is_in_history || has_run || has_offered
     }
 
     /// Whether a last save becomes a checkpoint. A job that waits for another attempt has decided where that starts.
     pub(crate) fn takes_as_checkpoint(&self, offer: &Offer) -> bool {
-        let is_newest = offer.attempt == self.attempt && (self.state.is_final() || self.run(offer.attempt).is_some());
+        let is_newest =
+            offer.attempt == self.attempt && (self.state.is_final() || self.held_attempt(offer.attempt).is_some());
         offer.is_whole && is_newest
     }
 
     /// Of those whose last save is stored. After a kill of the worker, only the periodic saves tell an attempt's length.
     pub(crate) fn longest_attempt_with_last_save(&self) -> Option<u32> {
         let length_ms = |offer: &&Offer| {
-            let paid = self.paid_attempts().iter().find(|paid| paid.run.attempt == offer.attempt);
+            let paid = self.paid_attempts().iter().find(|paid| paid.attempt.number == offer.attempt);
             offer.used_ms.max(paid.map_or(0, |paid| paid.used_ms))
         };
         self.spec.stored_last_saves().max_by_key(length_ms).map(|offer| offer.attempt)

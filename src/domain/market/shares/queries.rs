@@ -62,7 +62,7 @@ impl State {
         present.map(|worker| worker.capabilities.resources()).fold(Resources::default(), Resources::plus)
     }
 
-    /// Why its client's limit keeps a job that needs a run from being offered, if it does.
+    /// Why its client's limit keeps a job that needs an attempt from being offered, if it does.
     pub fn limit_wait(&self, job: &Job) -> Option<LimitWait> {
         LimitWaits::default().of(self, job)
     }
@@ -77,9 +77,9 @@ impl State {
 impl Job {
     /// Whether the job would continue later if its worker handed it back at the time `by`, and would lose nothing.
     pub fn can_give_way(&self, by: Timestamp) -> bool {
-        let Some(run) = self.attempts_in_force().next() else { return false };
-        let used_ms = by.since(run.award.assigned_at);
-        if !self.spec.is_preemptible() || self.has_failed_to_save() || used_ms >= self.time_limit_ms(run) {
+        let Some(attempt) = self.attempts_in_force().next() else { return false };
+        let used_ms = by.since(attempt.award.assigned_at);
+        if !self.spec.is_preemptible() || self.has_failed_to_save() || used_ms >= self.time_limit_ms(attempt) {
             return false;
         }
         let mut charged = self.clone();

@@ -46,15 +46,15 @@ impl Job {
         self.spec.max_price.unwrap_or_default()
     }
 
-    /// The first run of a vote reserves `max_price` for all of them, or the votes of many jobs could wait for each other's
-    /// money.
+    /// The first attempt of a vote reserves `max_price` for all of them, or the votes of many jobs could wait for each
+    /// other's money.
     fn reserved_with(&self, added: Option<Price>) -> Price {
-        let bids = self.runs.iter().map(|run| run.award.price).chain(added);
-        let runs = bids.clone().count() as u128;
-        if self.spec.redundancy > 1 && runs > 0 {
-            return Price(self.most().0.saturating_mul(runs.max(self.spec.redundancy.into())));
+        let bids = self.attempts.iter().map(|it| it.award.price).chain(added);
+        let attempts = bids.clone().count() as u128;
+        if self.spec.redundancy > 1 && attempts > 0 {
+            return Price(self.most().0.saturating_mul(attempts.max(self.spec.redundancy.into())));
         }
-        let saved = self.saved_lines().filter(|line| self.runs.iter().all(|run| run.attempt != line.run.attempt));
+        let saved = self.saved_lines().filter(|line| self.attempts.iter().all(|it| it.number != line.attempt.number));
         let sum: Price = saved.map(|line| line.amount).chain(bids).sum();
         sum.min(self.most())
     }

@@ -21,7 +21,7 @@ pub(crate) type Use = [u128; 3];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Holdings {
     pub held: Map<Client, Holding>,
-    /// The use of ended runs, by the day on which their job's last one ended.
+    /// The use of ended attempts, by the day on which their job's last one ended.
     used: Map<(Client, u64), Use>,
     /// The last award of each job.
     starts: Set<(Client, Timestamp, PriorityKey)>,
@@ -41,7 +41,7 @@ impl HoldingEntries {
         let claim = job.spec.claim()?;
         let client = Owner::of(job.source, &job.spec, level).client;
         let sum = job.attempts_in_force().fold(Resources::default(), |sum, _| sum.plus(claim));
-        let disconnected = job.held_attempts().filter(|run| run.is_disconnected());
+        let disconnected = job.held_attempts().filter(|it| it.is_disconnected());
         let disconnected = disconnected.fold(Resources::default(), |sum, _| sum.plus(claim));
         let held = match job.spec.is_preemptible() {
             true => Holding { preemptible: sum, unsaved: job.has_failed_to_save().into(), ..Holding::default() },

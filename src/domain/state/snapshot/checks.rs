@@ -43,14 +43,14 @@ pub(super) fn check_chain(chain: &ChainState, jobs: &Map<JobId, Arc<Job>>, newes
     }
 }
 
-/// Checks that every run has a known worker, and every finished job an end time.
+/// Checks that every attempt has a known worker, and every finished job an end time.
 pub(super) fn check_jobs(
     jobs: &Map<JobId, Arc<Job>>,
     workers: &Map<WorkerId, Arc<Worker>>,
     now: Timestamp,
 ) -> Result<(), Error> {
     for (id, job) in jobs.iter() {
-        let held = job.held_attempts().all(|run| workers.contains(&run.award.worker)) && attempts_fit(job);
+        let held = job.held_attempts().all(|it| workers.contains(&it.award.worker)) && attempts_fit(job);
         let fits = match job.state {
             JobState::Pending | JobState::Assigned | JobState::Running => {
                 job.state == job.state_of_attempts() && job.finished_at.is_none()
@@ -65,16 +65,16 @@ pub(super) fn check_jobs(
     Ok(())
 }
 
-/// Whether workers are distinct, runs are not more than the job asks for, and attempt numbers were awarded.
+/// Whether workers are distinct, attempts are not more than the job asks for, and attempt numbers were awarded.
 fn attempts_fit(job: &Job) -> bool {
-    let attempts = job.runs.is_sorted_by(|a, b| a.attempt < b.attempt)
-        && job.runs.last().is_none_or(|run| run.attempt <= job.attempt);
-    let workers: BTreeSet<WorkerId> = job.runs.iter().map(|run| run.award.worker).collect();
+    let attempts = job.attempts.is_sorted_by(|a, b| a.number < b.number)
+        && job.attempts.last().is_none_or(|it| it.number <= job.attempt);
+    let workers: BTreeSet<WorkerId> = job.attempts.iter().map(|it| it.award.worker).collect();
     let has_votes = job.spec.redundancy > 1 || job.held_result().is_some();
     attempts
-        && workers.len() == job.runs.len()
-        && job.runs.len() <= job.attempts_max()
-        && job.runs.iter().all(|run| run.voting.is_some() == (has_votes || run.is_disconnected()))
+        && workers.len() == job.attempts.len()
+        && job.attempts.len() <= job.attempts_max()
+        && job.attempts.iter().all(|it| it.voting.is_some() == (has_votes || it.is_disconnected()))
 }
 
 pub(super) fn check_letters(kafka: &Kafka, newest: u64) -> Result<(), Error> {

@@ -48,7 +48,8 @@ pub(super) fn read<R: Read>(
     if format >= MARKET_VERSION {
         read_outputs(reader, &mut files)?;
     }
-    let has_run = |result: &Arc<Complete>| jobs.get(&result.job).is_some_and(|job| job.run(result.attempt).is_some());
+    let has_run =
+        |result: &Arc<Complete>| jobs.get(&result.job).is_some_and(|job| job.held_attempt(result.attempt).is_some());
     if files.produced().all(has_run) { Ok(files) } else { Err(damaged("a result waits for no run")) }
 }
 

@@ -15,8 +15,8 @@ pub(super) fn check(state: &State) {
         let Balance { credited, available, reserved, spent, withdrawing, withdrawn, missing } = balance;
         assert_eq!(credited.plus(missing), [available, reserved, spent, withdrawing, withdrawn].into_iter().sum());
         let funds = state.ledger.funds.iter().filter(|(_, fund)| fund.client == client).map(|(_, fund)| fund.amount);
-        let runs = state.index.prepaid.get(&client).copied();
-        assert_eq!(balance.reserved, funds.chain(runs).sum());
+        let attempts = state.index.prepaid.get(&client).copied();
+        assert_eq!(balance.reserved, funds.chain(attempts).sum());
         let is_taken_back = state.excess(client).0 == 0 || (available.0 == 0 && reserved.0 > 0);
         assert!(is_taken_back, "the client has an excess of {}: {balance:?}", state.excess(client));
         if state.vault().id().is_some() {

@@ -31,14 +31,14 @@ impl State {
             .filter(move |job| job.lot() == Some(id) && job.held_result().is_none())
     }
 
-    /// Whether a lot has results, and all its other runs take far longer than those did.
+    /// Whether a lot has results, and all its other attempts take far longer than those did.
     fn hangs(&self, id: LotId, now: Timestamp) -> bool {
-        let runs = self.held_in(id).filter_map(|job| job.runs.first());
-        let Some(slowest_ms) = runs.filter_map(|run| Some(run.voted_at()?.since(run.award.assigned_at))).max() else {
+        let attempts = self.held_in(id).filter_map(|job| job.attempts.first());
+        let Some(slowest_ms) = attempts.filter_map(|it| Some(it.voted_at()?.since(it.award.assigned_at))).max() else {
             return false;
         };
         let is_late =
-            |job: &Arc<Job>| job.runs.iter().all(|run| now.since(run.award.assigned_at) > HANG_FACTOR * slowest_ms);
+            |job: &Arc<Job>| job.attempts.iter().all(|it| now.since(it.award.assigned_at) > HANG_FACTOR * slowest_ms);
         self.running_in(id).all(is_late)
     }
 
@@ -119,6 +119,6 @@ impl State {
     fn stopped_jobs(&self) -> impl Iterator<Item = JobId> {
         let stopped = self.lots.batches.iter().filter(|(_, batch)| batch.is_stopped);
         let jobs = stopped.flat_map(|(id, _)| self.index.lots.jobs_of(*id));
-        jobs.filter(|id| self.job(*id).is_some_and(|job| job.runs.is_empty()))
+        jobs.filter(|id| self.job(*id).is_some_and(|job| job.attempts.is_empty()))
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use ciro_domain::access::ClientId;
 use ciro_domain::jobs::resources::{Resources, Room};
-use ciro_domain::jobs::attempt::Run;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
 
@@ -60,10 +60,10 @@ struct Turn {
 
 impl Victim {
     /// Returns `None` if the job reserves nothing, or has not started.
-    fn of(state: &State, job: &Arc<Job>, attempt: &Run) -> Option<Self> {
+    fn of(state: &State, job: &Arc<Job>, attempt: &Attempt) -> Option<Self> {
         Some(Self {
             job: Arc::clone(job),
-            attempt: attempt.attempt,
+            attempt: attempt.number,
             client: state.claimant(job),
             claim: job.spec.claim()?,
             started_at: attempt.award.started_at?,
@@ -71,7 +71,7 @@ impl Victim {
     }
 
     pub fn is_running(&self, state: &State) -> bool {
-        state.job(self.job.id).is_some_and(|job| job.run(self.attempt).is_some())
+        state.job(self.job.id).is_some_and(|job| job.held_attempt(self.attempt).is_some())
     }
 
     /// The slot and the resources that come free when the job stops.

@@ -8,7 +8,7 @@ use super::{Key, MEMORY_ATTEMPTS, NOISE, PaidAttempt, Parts, Usage};
 /// Every worker begins as if it had done this part of a usual job at the usual speed.
 pub(super) const PRIOR: f64 = 0.5;
 
-/// A trusted worker does not sleep, so a run of over this many times its mean is rather a large job. Beside
+/// A trusted worker does not sleep, so an attempt of over this many times its mean is rather a large job. Beside
 /// strangers it counts in full, as theirs must.
 const OUTLIER: f64 = 8.0;
 
@@ -20,23 +20,23 @@ pub(super) struct Sum {
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Record {
-    /// The batch of its last run, and its sums since it has turned to that batch.
+    /// The batch of its last attempt, and its sums since it has turned to that batch.
     pub batch: Key,
     current: Parts<Sum>,
     /// Its sums before that, with the usage in usual jobs.
     earlier: Parts<Sum>,
-    /// The size of the batch's jobs at its last run.
+    /// The size of the batch's jobs at its last attempt.
     pub size: Usage,
-    /// While its last run was cold: its time before the cold ones.
+    /// While its last attempt was cold: its time before the cold ones.
     before_cold: Option<Sum>,
     /// Its cold starts since its last warm run.
     cold_starts: u32,
     /// The time of the cold runs that no longer count, in usual jobs.
     forgiven: f64,
-    /// The mean prices of its last few runs.
+    /// The mean prices of its last few attempts.
     pub prices: Usage,
-    /// The program's completed runs up to which the sums have faded.
-    runs: u32,
+    /// The program's completed attempts up to which the sums have faded.
+    attempts: u32,
     pub at: Timestamp,
 }
 
@@ -55,8 +55,8 @@ impl Sum {
 }
 
 impl Record {
-    pub fn new(first: &PaidAttempt, runs: u32) -> Self {
-        Self { size: first.guess, prices: first.prices, runs, ..Self::default() }
+    pub fn new(first: &PaidAttempt, attempts: u32) -> Self {
+        Self { size: first.guess, prices: first.prices, attempts, ..Self::default() }
     }
 
     pub fn totals(&self) -> Parts<Sum> {
@@ -70,49 +70,49 @@ impl Record {
         totals.map(|sum| sum.factor(0.0))
     }
 
-    /// Whether its next run may be much faster. That is not hoped twice in a row.
+    /// Whether its next attempt may be much faster. That is not hoped twice in a row.
     pub fn is_cold(&self) -> bool {
         self.before_cold.is_some() && self.cold_starts <= 1
     }
 
     /// The size of the batch's jobs, if the worker's factors are those of its earlier batches.
-    pub fn vote(&self, run: &PaidAttempt) -> Vote {
+    pub fn vote(&self, attempt: &PaidAttempt) -> Vote {
         let logarithms =
             self.current.zip(self.earlier, |sum, earlier| (sum.used / sum.done / earlier.factor(0.0)).ln());
-        let rank = (run.is_trusted, self.before_cold.is_none());
-        Vote { worker: run.worker, rank, logarithms }
+        let rank = (attempt.is_trusted, self.before_cold.is_none());
+        Vote { worker: attempt.worker, rank, logarithms }
     }
 
     /// Lets the sums fade until the program has completed `runs`.
-    pub fn faded(self, runs: u32) -> Self {
-        let kept = (1.0 - 1.0 / f64::from(MEMORY_ATTEMPTS)).powf(runs.saturating_sub(self.runs).into());
+    pub fn faded(self, attempts: u32) -> Self {
+        let kept = (1.0 - 1.0 / f64::from(MEMORY_ATTEMPTS)).powf(attempts.saturating_sub(self.attempts).into());
         let fade = |sum: Sum| Sum { used: sum.used * kept, done: sum.done * kept };
         let (current, earlier, before_cold) =
             (self.current.map(fade), self.earlier.map(fade), self.before_cold.map(fade));
-        Self { current, earlier, before_cold, forgiven: self.forgiven * kept, runs, ..self }
+        Self { current, earlier, before_cold, forgiven: self.forgiven * kept, attempts, ..self }
     }
 
-    /// Adds a run. `size` is that of its batch's jobs, and `first_end` that of an earlier run with its setup. A fast
-    /// warm run takes the place of the cold ones before it.
-    pub fn add(&mut self, run: &PaidAttempt, size: Usage, first_end: Option<Timestamp>, has_strangers: bool) {
-        if self.batch != run.like.batch {
-            (self.batch, self.earlier, self.current) = (run.like.batch, self.totals(), Parts::default());
+    /// Adds an attempt. `size` is that of its batch's jobs, and `first_end` that of an earlier attempt with its setup.
+    /// A fast warm run takes the place of the cold ones before it.
+    pub fn add(&mut self, attempt: &PaidAttempt, size: Usage, first_end: Option<Timestamp>, has_strangers: bool) {
+        if self.batch != attempt.like.batch {
+            (self.batch, self.earlier, self.current) = (attempt.like.batch, self.totals(), Parts::default());
         }
-        (self.size, self.at) = (size, run.ended);
-        let (used, time) = (run.used.zip(NOISE, |used, noise| used + noise), self.totals().ms);
-        if first_end.is_none_or(|end| run.began < end) {
+        (self.size, self.at) = (size, attempt.ended);
+        let (used, time) = (attempt.used.zip(NOISE, |used, noise| used + noise), self.totals().ms);
+        if first_end.is_none_or(|end| attempt.began < end) {
             self.before_cold.get_or_insert(time);
             self.cold_starts = self.cold_starts.saturating_add(first_end.is_none().into());
         } else if let Some(before) = self.before_cold.take() {
             self.cold_starts = 0;
             let cold = Sum { used: time.used - before.used, done: time.done - before.done };
-            if run.is_completed && cold.used > 2.0 * cold.done * used.ms / size.ms {
+            if attempt.is_completed && cold.used > 2.0 * cold.done * used.ms / size.ms {
                 (self.earlier.ms, self.current.ms, self.forgiven) = (before, Sum::default(), self.forgiven + cold.used);
             }
         }
         let used = if has_strangers { used } else { self.current.zip(used, Sum::limit) };
-        let done = f64::from(run.is_completed);
-        self.prices = self.prices.zip(run.prices, |mean, price| mean + (price - mean) * done / 4.0);
+        let done = f64::from(attempt.is_completed);
+        self.prices = self.prices.zip(attempt.prices, |mean, price| mean + (price - mean) * done / 4.0);
         self.current = self.current.zip(used, |sum, used| Sum { used: sum.used + used, done: sum.done + done });
     }
 

@@ -19,9 +19,9 @@ struct History {
 }
 
 impl History {
-    fn of(runs: impl IntoIterator<Item = (u64, u32)>) -> Self {
+    fn of(attempts: impl IntoIterator<Item = (u64, u32)>) -> Self {
         let mut history = Self::default();
-        runs.into_iter().for_each(|(worker, ms)| history.add(FIRST, worker, ms));
+        attempts.into_iter().for_each(|(worker, ms)| history.add(FIRST, worker, ms));
         history
     }
 
@@ -29,10 +29,11 @@ impl History {
         self.end(like, worker, ms, true);
     }
 
-    /// With the noise, the run takes `ms`, and claims as many tokens.
+    /// With the noise, the attempt takes `ms`, and claims as many tokens.
     fn end(&mut self, like: Likeness, worker: u64, ms: u32, is_completed: bool) {
         let (began, ended) = (Timestamp(self.now + 1), Timestamp(self.now + 2));
-        let used = Usage { runs: 1.0, ms: f64::from(ms) - NOISE.ms, input: 1.0, output: f64::from(ms) - NOISE.output };
+        let used =
+            Usage { attempts: 1.0, ms: f64::from(ms) - NOISE.ms, input: 1.0, output: f64::from(ms) - NOISE.output };
         let (prices, guess) = (Parts::all(self.price.into()), Parts::all(1.0).zip(NOISE, f64::max));
         let (worker, is_trusted) = (worker.into(), worker < 4);
         self.usages.note(&PaidAttempt {
@@ -144,7 +145,7 @@ fn a_cold_start_in_a_new_process_clears_no_earlier_runs() {
 fn a_run_that_is_handed_back_counts_as_waste_until_its_checkpoint_has_saved_time() {
     let mut history = History::of([(1, 10_000)]);
     history.end(FIRST, 4, 5_000, false);
-    assert_eq!((history.time(4), rounded(history.factors(FIRST, 4).hoped.runs)), (2.0, 2.0));
+    assert_eq!((history.time(4), rounded(history.factors(FIRST, 4).hoped.attempts)), (2.0, 2.0));
     history.usages.credit(FIRST, 4.into(), 0.5);
     assert_eq!(history.time(4), 1.0);
 }
