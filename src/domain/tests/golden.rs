@@ -23,9 +23,9 @@ use crate::apply::Position;
 use crate::basics::ids::{JobId, Price, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::command::{Applied, Command, LogEntry, Reply};
+use crate::jobs::attempt::{Attempt, Vote};
 use crate::jobs::job::{Job, JobState};
 use crate::jobs::retry_delay::retry_delay_ms;
-use crate::jobs::attempt::{Run, Vote};
 use crate::journal::Event;
 use crate::state::{LIMITS, State};
 use crate::workers::matching::misfits;
@@ -105,10 +105,10 @@ impl Story {
         let known = self.state.job(id);
         let current = known.map_or(0, |job| job.attempt);
         let named = args.take_key("worker").map(|arg| number(arg, 'w')).transpose()?.map(worker);
-        let mine = known.and_then(|job| job.attempt_of(named?)).map(|run| run.attempt);
+        let mine = known.and_then(|job| job.attempt_of(named?)).map(|it| it.number);
         let attempt = mine.filter(|_| name != "assign").unwrap_or(current + u32::from(name == "assign"));
         let attempt = args.parsed("attempt")?.unwrap_or(attempt);
-        let holder = known.and_then(|job| job.runs.last()).map(|run| run.award.worker);
+        let holder = known.and_then(|job| job.attempts.last()).map(|it| it.award.worker);
         let worker = named.or(holder).unwrap_or_default();
         let lease_ms = milliseconds(&text(args, "lease", "30s"))?;
         Ok(Some(match name {
@@ -174,7 +174,7 @@ impl Story {
     fn job_line(&self, id: JobId) -> String {
         let Some(job) = self.state.job(id) else { return format!("{} is forgotten", name_of(id)) };
         let mut line = format!("{} {} attempt={}", name_of(id), job.state.as_str(), job.attempt);
-        let award = job.runs.first().map(|run| &run.award).filter(|_| job.spec.redundancy <= 1);
+        let award = job.attempts.first().map(|it| &it.award).filter(|_| job.spec.redundancy <= 1);
         if let Some(award) = award {
             write!(line, " worker=w{} price={}", award.worker.0[0], award.price).unwrap();
         }
@@ -182,8 +182,8 @@ impl Story {
             write!(line, " lease_until={}", time(award.lease_until)).unwrap();
         }
         if job.spec.redundancy > 1 {
-            let runs: Vec<String> = job.runs.iter().map(|run| run_text(job, run)).collect();
-            write!(line, " runs=[{}]", runs.join(" ")).unwrap();
+            let attempts: Vec<String> = job.attempts.iter().map(|it| run_text(job, it)).collect();
+            write!(line, " runs=[{}]", attempts.join(" ")).unwrap();
         }
         if job.failures > 0 {
             write!(line, " failures={}", job.failures).unwrap();
@@ -344,18 +344,18 @@ impl Story {
     }
 }
 
-/// A run of a job with redundancy: attempt, worker, result or state, and the amount owed.
-fn run_text(job: &Job, run: &Run) -> String {
-    let result_summary = match run.vote() {
+/// An attempt of a job with redundancy: number, worker, result or state, and the amount owed.
+fn run_text(job: &Job, attempt: &Attempt) -> String {
+    let result_summary = match attempt.vote() {
         Some(Vote::Output(vote)) => format!("{:02x}", vote.output_sha256.0[0]),
         Some(Vote::Failure(error)) => error.code.clone(),
         None if job.state.is_final() => "cancelled".to_owned(),
-        None if run.is_disconnected() => "adrift".to_owned(),
-        None if run.award.started_at.is_some() => "running".to_owned(),
+        None if attempt.is_disconnected() => "adrift".to_owned(),
+        None if attempt.award.started_at.is_some() => "running".to_owned(),
         None => "assigned".to_owned(),
     };
-    let owed = job.owed(run).map_or(String::new(), |owed| format!(" owed={owed}"));
-    format!("{}:w{}={result_summary}{owed}", run.attempt, run.award.worker.0[0])
+    let owed = job.owed(attempt).map_or(String::new(), |owed| format!(" owed={owed}"));
+    format!("{}:w{}={result_summary}{owed}", attempt.number, attempt.award.worker.0[0])
 }
 
 fn time(at: Timestamp) -> String {

@@ -37,17 +37,17 @@ fn command(state: &State, &[kind, which, who, nudge, a, b]: &[u8; 6]) -> Command
     let about_an_attempt = kind % 31 >= 15 && which % 4 != 0 && !held.is_empty();
     let job = if about_an_attempt { held[usize::from(which) % held.len()] } else { job(which % 12) };
     let known = state.job(job);
-    let run = known.and_then(|job| {
+    let attempt = known.and_then(|job| {
         let going: Vec<_> = job.held_attempts().collect();
-        going.get(usize::from(nudge / 8) % going.len().max(1)).copied().or(job.runs.first())
+        going.get(usize::from(nudge / 8) % going.len().max(1)).copied().or(job.attempts.first())
     });
-    let holder = run.map(|run| run.award.worker);
-    // Awards go to any worker; reports about a run mostly come from its own.
+    let holder = attempt.map(|it| it.award.worker);
+    // Awards go to any worker; reports about an attempt mostly come from its own.
     let awarded = (11..=14).contains(&(kind % 31));
     let worker = holder.filter(|_| who % 4 != 0 && !awarded).unwrap_or(worker(who / 4 % 4));
     let newest = known.map_or(0, |job| job.attempt);
-    let attempt = run.map_or(newest, |run| run.attempt);
-    let said = attempt.saturating_add_signed(i32::from(nudge % 8 == 0) - i32::from(nudge % 8 == 1));
+    let number = attempt.map_or(newest, |it| it.number);
+    let said = number.saturating_add_signed(i32::from(nudge % 8 == 0) - i32::from(nudge % 8 == 1));
     let next = newest.saturating_add(1).saturating_add(u32::from(nudge % 8 == 0));
     let lease_ms = u64::from(a) * 50;
     match kind % 31 {
@@ -324,12 +324,12 @@ fn random_commands_reach_every_state_and_most_rejections() {
             let record = record(&state, draft);
             let disconnected: Vec<(JobId, u32)> = state
                 .held_attempts()
-                .filter(|(_, run)| run.is_disconnected())
-                .map(|(job, run)| (job.id, run.attempt))
+                .filter(|(_, attempt)| attempt.is_disconnected())
+                .map(|(job, attempt)| (job.id, attempt.number))
                 .collect();
             let replies = state.apply(position(index), &record);
-            let goes_on = |job: &Job, attempt| job.run(attempt).is_some_and(|run| !run.is_disconnected());
-            let back = |(id, attempt): &&(JobId, u32)| state.job(*id).is_some_and(|job| goes_on(job, *attempt));
+            let goes_on = |job: &Job, number| job.held_attempt(number).is_some_and(|it| !it.is_disconnected());
+            let back = |(id, number): &&(JobId, u32)| state.job(*id).is_some_and(|job| goes_on(job, *number));
             regained += disconnected.iter().filter(back).count();
             voted += usize::from(state.ballots.len() > 0);
             let compared = |job: &&Arc<Job>| job.spec.redundancy > 1 && job.finished_at == Some(state.now());

@@ -143,11 +143,11 @@ fn a_result_that_exceeds_the_time_of_its_bid_is_late() {
             let win = round(&state, &[(1, 1), (2, 1)], 1_000).unwrap();
             apply(&mut state, 2_000, vec![assign(&win)]);
         }
-        let first = state.job(job(1)).unwrap().runs[0].award.worker;
+        let first = state.job(job(1)).unwrap().attempts[0].award.worker;
         apply(&mut state, 2_000 + took, vec![complete(job(1), 1, first, b"a")]);
         if redundancy == 2 {
             // The time of this worker's vote counts, not that of the other one.
-            let second = state.job(job(1)).unwrap().runs[1].award.worker;
+            let second = state.job(job(1)).unwrap().attempts[1].award.worker;
             apply(&mut state, 90_000, vec![complete(job(1), 2, second, b"a")]);
         }
         let change = state.worker(first).unwrap().changes.last().copied().unwrap();

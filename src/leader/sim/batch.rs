@@ -48,8 +48,8 @@ struct Hand {
 struct Batch {
     rounds: Rounds,
     hands: Vec<Hand>,
-    /// The report of each run, and when it is due.
-    runs: BTreeMap<(JobId, u32), (u64, Command)>,
+    /// The report of each attempt, and when it is due.
+    attempts: BTreeMap<(JobId, u32), (u64, Command)>,
     /// Jobs that cheats really computed.
     computed_by_cheats: u64,
     rng: StdRng,
@@ -62,7 +62,7 @@ impl Batch {
             |n| Hand { identity: Identity::from_secret(rng.random()), cheat: cheat.filter(|_| n >= WORKERS - CHEATS) };
         let hands: Vec<Hand> = (0..WORKERS).map(hand).collect();
         let rounds = Rounds::new(hands[..TRUSTED].iter().map(|hand| hand.identity.id()));
-        let mut batch = Self { rounds, hands, runs: BTreeMap::new(), computed_by_cheats: 0, rng };
+        let mut batch = Self { rounds, hands, attempts: BTreeMap::new(), computed_by_cheats: 0, rng };
         batch.register();
         batch.rounds.commit((0..jobs).map(|n| checked_job(seed, n)).collect());
         batch
@@ -80,7 +80,7 @@ impl Batch {
     }
 
     fn report(&mut self) {
-        let due = self.runs.extract_if(.., |_, (at, _)| *at <= self.rounds.now);
+        let due = self.attempts.extract_if(.., |_, (at, _)| *at <= self.rounds.now);
         let reports = due.map(|(_, (_, report))| report).collect();
         self.rounds.commit(reports);
     }
@@ -103,12 +103,12 @@ impl Batch {
     }
 
     fn start_attempts(&mut self) {
-        for (job, run) in self.rounds.state.held_attempts() {
-            let worker = run.award.worker;
-            if self.runs.contains_key(&(job.id, run.attempt)) {
+        for (job, attempt) in self.rounds.state.held_attempts() {
+            let worker = attempt.award.worker;
+            if self.attempts.contains_key(&(job.id, attempt.number)) {
                 continue;
             }
-            // After a restore, a run may belong to a key that a cheat has given up.
+            // After a restore, an attempt may belong to a key that a cheat has given up.
             let hand = self.hands.iter().find(|hand| hand.identity.id() == worker);
             let cheat = hand.map_or(Some(Cheat::NeverFinishing), |hand| hand.cheat);
             let is_proven = self.rounds.state.worker(worker).is_some_and(|known| known.completed >= PROVEN_AFTER);
@@ -116,8 +116,8 @@ impl Batch {
             let act = cheat.map_or(Act::Compute, |cheat| cheat.act(job.id, is_proven, is_first, &mut self.rng));
             let act = if job.spec.priority == BAD_INPUT { Act::Fail } else { act };
             self.computed_by_cheats += u64::from(cheat.is_some() && act == Act::Compute);
-            let (takes_ms, report) = outcome_of(act, Reported { job: job.id, attempt: run.attempt, worker });
-            self.runs.insert((job.id, run.attempt), (self.rounds.now + takes_ms, report));
+            let (takes_ms, report) = outcome_of(act, Reported { job: job.id, attempt: attempt.number, worker });
+            self.attempts.insert((job.id, attempt.number), (self.rounds.now + takes_ms, report));
         }
     }
 }
@@ -144,12 +144,12 @@ fn checked_job(seed: u64, n: u32) -> Command {
     submission(JobId::from_key(&seed.to_string(), &n.to_string()), spec)
 }
 
-/// How long a run takes, and its report.
-fn outcome_of(act: Act, run: Reported) -> (u64, Command) {
+/// How long an attempt takes, and its report.
+fn outcome_of(act: Act, attempt: Reported) -> (u64, Command) {
     match act {
-        Act::Compute => (RUN_MS, run.result(RIGHT, RUN_MS)),
-        Act::Invent => (0, run.result(JUNK, RUN_MS)),
-        Act::Stall => (TIMEOUT_MS, run.failure("timeout", true)),
-        Act::Fail => (0, run.failure("exit_code", false)),
+        Act::Compute => (RUN_MS, attempt.result(RIGHT, RUN_MS)),
+        Act::Invent => (0, attempt.result(JUNK, RUN_MS)),
+        Act::Stall => (TIMEOUT_MS, attempt.failure("timeout", true)),
+        Act::Fail => (0, attempt.failure("exit_code", false)),
     }
 }

@@ -31,7 +31,7 @@ impl Bills {
     /// Notes the jobs that are billed, and checks that no bill changes.
     pub fn note(&mut self, state: &State) {
         for (job, billed) in state.jobs_after(None).filter_map(|job| Some((job, job.bill()?))) {
-            let main = billed.main_attempt.map(|run| run.award.worker);
+            let main = billed.main_attempt.map(|it| it.award.worker);
             let bill = Bill {
                 basis: billed.basis,
                 shares: billed

@@ -6,12 +6,12 @@
 use ciro_base::model::answer::Flaw;
 use ciro_base::model::refusal::ModelRequestRefusal;
 use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::checkpoints::{Content, Save, SaveCommand};
 use ciro_domain::jobs::dependencies::{ChildCommand, EndedParent, Verdict};
 use ciro_domain::jobs::extension::{JobExtension, WorkerExtension};
 use ciro_domain::jobs::models::{ModelCommand, ModelDetails, ModelPath, ModelRequest, ModelTerms, Models};
 use ciro_domain::jobs::project_run::{Labels, Unsaved};
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::jobs::ssh::Ssh;
 use ciro_domain::money::model_tokens::{Delivered, TokenPrices, Usage};
 use ciro_domain::{Command, Digest, Job, JobSpec, Price};
@@ -97,8 +97,9 @@ impl World {
     /// Sends the commands that a node's view of the running jobs calls for. That view may be old.
     fn save_and_stream(&mut self) {
         let node = self.rng.random_range(0..NODES);
-        let running = self.nodes[node].state.held_attempts().filter(|(job, run)| self.is_running(job.id, run));
-        let commands: Vec<Command> = running.filter_map(|(job, run)| self.next_save_or_stream(job, run)).collect();
+        let running = self.nodes[node].state.held_attempts().filter(|(job, attempt)| self.is_running(job.id, attempt));
+        let commands: Vec<Command> =
+            running.filter_map(|(job, attempt)| self.next_save_or_stream(job, attempt)).collect();
         if !commands.is_empty() {
             self.submit(node, None, commands, |_, _| {});
         }
@@ -106,24 +107,25 @@ impl World {
         self.after(next, "saves and streams", Self::save_and_stream);
     }
 
-    fn next_save_or_stream(&self, job: &Job, run: &Run) -> Option<Command> {
-        let used_ms = self.wall().since(run.award.assigned_at);
+    fn next_save_or_stream(&self, job: &Job, current: &Attempt) -> Option<Command> {
+        let used_ms = self.wall().since(current.award.assigned_at);
         if job.spec.model().is_some() && job.spec.parents().is_empty() {
             let delivered = Delivered { bytes: used_ms, tokens: u32::try_from(used_ms / 10).unwrap_or(u32::MAX) };
             return Some(Command::Model(match used_ms % 7 {
                 0 => ModelCommand::Cut { job: job.id, reason: "its node stops".to_owned() },
-                _ => ModelCommand::Delivered { job: job.id, attempt: run.attempt, delivered },
+                _ => ModelCommand::Delivered { job: job.id, attempt: current.number, delivered },
             }));
         }
         if job.spec.tags == [STREAMED] && !job.spec.is_streamed() {
-            return Some(Command::Streamed { job: job.id, attempt: run.attempt });
+            return Some(Command::Streamed { job: job.id, attempt: current.number });
         }
         if job.spec.ssh().is_some() && used_ms.is_multiple_of(11) {
-            return Some(Command::Enter { job: job.id, attempt: run.attempt });
+            return Some(Command::Enter { job: job.id, attempt: current.number });
         }
         let number = u32::try_from(used_ms / 1_000 + 1).unwrap();
-        let file = FileRef { sha256: Digest::of(format!("{} {} {number}", job.id, run.attempt).as_bytes()), size: 1 };
-        let save = Save { job: job.id, attempt: run.attempt, worker: run.award.worker, number, file, used_ms };
+        let file =
+            FileRef { sha256: Digest::of(format!("{} {} {number}", job.id, current.number).as_bytes()), size: 1 };
+        let save = Save { job: job.id, attempt: current.number, worker: current.award.worker, number, file, used_ms };
         let copies = Copies::Bucket(Object { cluster_id: 1, uuid: job.id.0 });
         let Save { job: id, attempt, worker, .. } = save;
         let command = match used_ms % 4 {

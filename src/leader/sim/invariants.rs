@@ -26,13 +26,13 @@ use super::world::World;
 struct Life {
     redundancy: usize,
     last: u32,
-    /// Current runs by attempt: worker and status.
-    runs: BTreeMap<u32, (WorkerId, Stand)>,
+    /// Current attempts by number: worker and status.
+    attempts: BTreeMap<u32, (WorkerId, Stand)>,
     votes: BTreeMap<u32, WorkerId>,
     ended: Option<JobState>,
     completed: u32,
     settled: bool,
-    /// Runs that split votes have added.
+    /// Attempts that split votes have added.
     extra_attempts: usize,
     is_checked: bool,
     is_child: bool,
@@ -49,23 +49,25 @@ enum Stand {
 }
 
 impl Life {
-    /// Adds a run; false if it must not follow. If only a run of an offline worker is in the way, that run ends.
+    /// Adds an attempt; false if it must not follow. If only an attempt of an offline worker is in the way, that
+    /// attempt ends.
     fn award(&mut self, attempt: u32, worker: WorkerId) -> bool {
-        let full = self.runs.len() + self.votes.len() >= self.redundancy + self.extra_attempts;
-        let disconnected = self.runs.iter().find(|(_, (_, stand))| full && *stand == Stand::Adrift);
+        let full = self.attempts.len() + self.votes.len() >= self.redundancy + self.extra_attempts;
+        let disconnected = self.attempts.iter().find(|(_, (_, stand))| full && *stand == Stand::Adrift);
         if let Some(replaced) = disconnected.map(|(replaced, _)| *replaced) {
-            self.runs.remove(&replaced);
+            self.attempts.remove(&replaced);
         }
-        let anew = self.runs.values().all(|(by, _)| *by != worker) && self.votes.values().all(|by| *by != worker);
-        let follows =
-            attempt == self.last + 1 && anew && self.runs.len() + self.votes.len() < self.redundancy + self.extra_attempts;
+        let anew = self.attempts.values().all(|(by, _)| *by != worker) && self.votes.values().all(|by| *by != worker);
+        let follows = attempt == self.last + 1
+            && anew
+            && self.attempts.len() + self.votes.len() < self.redundancy + self.extra_attempts;
         self.last = attempt;
-        self.runs.insert(attempt, (worker, Stand::Assigned));
+        self.attempts.insert(attempt, (worker, Stand::Assigned));
         follows
     }
 
     fn has_begun(&self, attempt: u32) -> bool {
-        matches!(self.runs.get(&attempt), Some((_, Stand::Started)))
+        matches!(self.attempts.get(&attempt), Some((_, Stand::Started)))
     }
 }
 
@@ -93,7 +95,7 @@ pub(super) struct Seen {
     pub completed: u64,
     pub expired: u64,
     pub lost: u64,
-    /// Runs that continued after their workers had returned.
+    /// Attempts that continued after their workers had returned.
     pub regained: u64,
     pub stale: u64,
     pub voted: u64,
@@ -225,7 +227,7 @@ fn follow_lot(life: &mut Life, state: &State, entry: &Entry, trusted: &BTreeSet<
         _ if trusted.contains(&worker) => {}
         Cause::Completed => {
             assert_eq!(life.votes.remove(&attempt), Some(worker), "the result of job {job} was never held");
-            life.runs.insert(attempt, (worker, Stand::Started));
+            life.attempts.insert(attempt, (worker, Stand::Started));
             let has_passed = state.job(job).is_some_and(|job| job.check_state() == Some("passed"));
             assert!(
                 !has_passed || state.output(job).is_some_and(|output| **output != *JUNK),
@@ -257,7 +259,7 @@ fn follow(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen) {
         }
         Cause::Reopened => {
             assert_eq!(life.ended, Some(JobState::Failed), "{}", what());
-            (life.ended, life.runs, life.votes) = (None, BTreeMap::new(), BTreeMap::new());
+            (life.ended, life.attempts, life.votes) = (None, BTreeMap::new(), BTreeMap::new());
             seen.reopened += 1;
             return;
         }
@@ -273,13 +275,13 @@ fn follow_attempt(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen
     match cause {
         Cause::Awarded => assert!(life.award(attempt, worker.unwrap()), "{}", what()),
         Cause::Started => {
-            let (by, stand) = life.runs.insert(attempt, (worker.unwrap(), Stand::Started)).expect("it was awarded");
+            let (by, stand) = life.attempts.insert(attempt, (worker.unwrap(), Stand::Started)).expect("it was awarded");
             assert!(Some(by) == worker && stand != Stand::Started, "{}", what());
             seen.regained += u64::from(stand == Stand::Adrift);
         }
-        // Unless the worker was unregistered, it may return and continue the run.
+        // Unless the worker was unregistered, it may return and continue the attempt.
         Cause::WorkerLost if life.has_begun(attempt) && worker.is_some_and(|by| !was_unregistered(state, by)) => {
-            life.runs.insert(attempt, (worker.unwrap(), Stand::Adrift));
+            life.attempts.insert(attempt, (worker.unwrap(), Stand::Adrift));
             seen.lost += 1;
         }
         Cause::Rejected => {
@@ -287,14 +289,14 @@ fn follow_attempt(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen
             seen.rejected += 1;
         }
         Cause::Voted | Cause::Held => {
-            assert!(life.runs.contains_key(&attempt) && (life.redundancy > 1 || life.is_checked), "{}", what());
-            let (by, _) = life.runs.remove(&attempt).unwrap();
+            assert!(life.attempts.contains_key(&attempt) && (life.redundancy > 1 || life.is_checked), "{}", what());
+            let (by, _) = life.attempts.remove(&attempt).unwrap();
             life.votes.insert(attempt, by);
             seen.voted += 1;
         }
         Cause::Completed => {
             let votes = life.redundancy > 1;
-            let by = if votes { life.votes.get(&attempt) } else { life.runs.get(&attempt).map(|(by, _)| by) };
+            let by = if votes { life.votes.get(&attempt) } else { life.attempts.get(&attempt).map(|(by, _)| by) };
             assert!(by.is_some() && by.copied() == worker, "{}", what());
             sealed(state, job, attempt);
             life.completed += 1;
@@ -302,20 +304,20 @@ fn follow_attempt(life: &mut Life, state: &State, entry: &Entry, seen: &mut Seen
             seen.completed += 1;
         }
         Cause::Retry | Cause::Declined | Cause::LeaseExpired | Cause::WorkerLost => {
-            assert!(life.runs.remove(&attempt).is_some(), "{}", what());
+            assert!(life.attempts.remove(&attempt).is_some(), "{}", what());
             seen.expired += u64::from(cause == Cause::LeaseExpired);
             seen.lost += u64::from(cause == Cause::WorkerLost);
         }
-        Cause::Failed if !now.is_final() => assert!(life.runs.remove(&attempt).is_some(), "{}", what()),
+        Cause::Failed if !now.is_final() => assert!(life.attempts.remove(&attempt).is_some(), "{}", what()),
         Cause::Failed => {
             // Or the job could not be registered on chain, and was never awarded. The same holds if a parent failed.
             let unregistered = (life.settled || life.is_child) && life.last == 0;
-            let is_stopped = life.is_checked && life.runs.is_empty() && life.votes.is_empty();
+            let is_stopped = life.is_checked && life.attempts.is_empty() && life.votes.is_empty();
             let spoke =
-                unregistered || is_stopped || life.runs.contains_key(&attempt) || life.votes.contains_key(&attempt);
+                unregistered || is_stopped || life.attempts.contains_key(&attempt) || life.votes.contains_key(&attempt);
             assert!(spoke, "{}", what());
         }
-        Cause::NoQuorum if !now.is_final() => (life.runs, life.votes) = (BTreeMap::new(), BTreeMap::new()),
+        Cause::NoQuorum if !now.is_final() => (life.attempts, life.votes) = (BTreeMap::new(), BTreeMap::new()),
         Cause::NoQuorum | Cause::DeadlinePassed | Cause::Cancelled => {}
         Cause::Submitted | Cause::Reopened => unreachable!(),
     }

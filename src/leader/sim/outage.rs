@@ -1,6 +1,6 @@
 //! Workers that are silent for a long time, because the server is cut off, they are gone, or they hope to gain by it.
 //!
-//! All jobs are metered, and cost 1 for each millisecond. Messages are lost and duplicated, but no run fails.
+//! All jobs are metered, and cost 1 for each millisecond. Messages are lost and duplicated, but no attempt fails.
 
 use std::ops::RangeInclusive;
 
@@ -84,7 +84,7 @@ impl World {
         self.commit_until(vec![cancel], |state| state.job(job).unwrap().state.is_final());
     }
 
-    /// The true time of each run of the job that any worker has begun.
+    /// The true time of each attempt of the job that any worker has begun.
     fn attempts_of(&self, id: JobId) -> Vec<u64> {
         let started = self.crew.iter().flat_map(|worker| &worker.long_attempts.as_ref().unwrap().started);
         started.filter(|((job, _), _)| *job == id).map(|(_, ms)| *ms).collect()
@@ -93,7 +93,7 @@ impl World {
     /// The attempt and the amount of each line of the job's bill.
     fn bill(&self, id: JobId) -> Vec<(u32, u64)> {
         let lines = self.job(id).bill().into_iter().flat_map(|bill| bill.lines);
-        lines.map(|line| (line.run.attempt, line.amount.0.try_into().unwrap())).collect()
+        lines.map(|line| (line.attempt.number, line.amount.0.try_into().unwrap())).collect()
     }
 
     /// The time of the job's last change with this cause.
@@ -102,7 +102,7 @@ impl World {
     }
 }
 
-/// Each worker is back `gap_ms` after the one before it. Every run ends during the outage, and its timeout passes.
+/// Each worker is back `gap_ms` after the one before it. Every attempt ends during the outage, and its timeout passes.
 fn cut_off_for_twenty_minutes(seed: u64, gap_ms: u64) {
     let mut world = World::with_long_attempts(seed, 3, 3 * MINUTE..=9 * MINUTE);
     let jobs: Vec<JobId> = (0..6).map(|n| world.start_job(n, if n % 2 == 0 { 3 } else { 1 })).collect();
@@ -123,9 +123,9 @@ fn cut_off_for_twenty_minutes(seed: u64, gap_ms: u64) {
     }
     for id in jobs {
         world.run_until_ended(id);
-        let (job, runs) = (world.job(id), world.attempts_of(id));
-        assert_eq!((job.state, job.attempt, runs.len()), (JobState::Completed, 1, 1), "{job:?}");
-        assert_eq!(world.bill(id), [(1, runs[0])]);
+        let (job, attempts) = (world.job(id), world.attempts_of(id));
+        assert_eq!((job.state, job.attempt, attempts.len()), (JobState::Completed, 1, 1), "{job:?}");
+        assert_eq!(world.bill(id), [(1, attempts[0])]);
     }
     assert!(world.state().workers().all(|worker| worker.lost == 0 && worker.reputation > REPUTATION_START));
 }
@@ -149,7 +149,7 @@ fn the_job_of_one_of_two_workers_moves_after_its_grace() {
     let mut world = World::with_long_attempts(1, 2, 3 * MINUTE..=3 * MINUTE);
     let id = world.start_job(0, 3);
     world.run_for(2 * MINUTE);
-    let holder = world.job(id).runs[0].award.worker;
+    let holder = world.job(id).attempts[0].award.worker;
     world.crew.iter_mut().filter(|worker| worker.id == holder).for_each(|worker| worker.cut_until = FOREVER);
     world.run_until_ended(id);
     let waited = world.time_of(id, Cause::Awarded) - world.time_of(id, Cause::WorkerLost);
@@ -211,7 +211,7 @@ fn a_run_whose_worker_never_returns_ends_a_day_after_its_timeout() {
     let (mut world, id) = with_silent_stranger();
     world.run_for(MINUTE);
     world.nodes.iter_mut().for_each(|node| node.skew = 24 * 60 * MINUTE.cast_signed());
-    world.run_until("the run ends", |world| world.job(id).runs.is_empty());
+    world.run_until("the run ends", |world| world.job(id).attempts.is_empty());
     let waited = world.time_of(id, Cause::LeaseExpired) - world.time_of(id, Cause::Started) - 24 * 60 * MINUTE;
     assert!((TIMEOUT_MS..TIMEOUT_MS + 2_000).contains(&waited), "{waited} ms");
 }

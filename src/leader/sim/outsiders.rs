@@ -49,12 +49,12 @@ struct Cluster {
     rounds: Rounds,
     hands: Vec<Hand>,
     honest: Vec<WorkerId>,
-    /// The shortest and the longest time of an honest run.
+    /// The shortest and the longest time of an honest attempt.
     run_ms: (u64, u64),
-    /// The time of an honest run of the batch's jobs, if they differ.
+    /// The time of an honest attempt of the batch's jobs, if they differ.
     sizes_ms: BTreeMap<JobId, u64>,
-    /// The report of each run, and when it is due.
-    runs: BTreeMap<(JobId, u32), (u64, Vec<Command>)>,
+    /// The report of each attempt, and when it is due.
+    attempts: BTreeMap<(JobId, u32), (u64, Vec<Command>)>,
     batches: u32,
     /// The jobs of the current batch, and how many awards outsiders have won in it.
     spec: JobSpec,
@@ -77,14 +77,14 @@ impl Cluster {
         let mut rounds = Rounds::new(honest.iter().copied().filter(|_| trusts_the_honest));
         rounds.commit(hands.iter().map(Hand::registration).collect());
         let run_ms = (RUN_MS * 9 / 10, RUN_MS * 11 / 10);
-        let (sizes_ms, runs, jobs) = Default::default();
+        let (sizes_ms, attempts, jobs) = Default::default();
         Self {
             rounds,
             hands,
             honest,
             run_ms,
             sizes_ms,
-            runs,
+            attempts,
             batches: 0,
             spec: fixtures::spec(),
             jobs,
@@ -198,7 +198,7 @@ impl Cluster {
 
     /// The time until the next report or retry.
     fn next_event_in(&self) -> u64 {
-        let reports = self.runs.values().map(|(due, _)| due.saturating_sub(self.rounds.now));
+        let reports = self.attempts.values().map(|(due, _)| due.saturating_sub(self.rounds.now));
         let retries =
             self.jobs.iter().map(|id| self.rounds.state.job(*id).unwrap().next_attempt_at.since(self.rounds.at()));
         reports.chain(retries.filter(|ms| *ms > 0)).min().unwrap_or(u64::MAX)
@@ -214,7 +214,7 @@ impl Cluster {
 
     fn step_by(&mut self, ms: u64) {
         self.rounds.now += ms;
-        let due = self.runs.extract_if(.., |_, (at, _)| *at <= self.rounds.now);
+        let due = self.attempts.extract_if(.., |_, (at, _)| *at <= self.rounds.now);
         let reports = due.flat_map(|(_, (_, report))| report).collect();
         self.rounds.commit(reports);
         if self.rounds.state.open_count() > 0 {
@@ -224,16 +224,17 @@ impl Cluster {
     }
 
     fn start_attempts(&mut self) {
-        let held = self.rounds.state.held_attempts().filter(|(_, run)| run.award.started_at.is_none());
-        let new = held.map(|(job, run)| Reported { job: job.id, attempt: run.attempt, worker: run.award.worker });
-        for run @ Reported { job, attempt, worker } in Vec::from_iter(new) {
+        let held = self.rounds.state.held_attempts().filter(|(_, attempt)| attempt.award.started_at.is_none());
+        let new =
+            held.map(|(job, attempt)| Reported { job: job.id, attempt: attempt.number, worker: attempt.award.worker });
+        for attempt @ Reported { job, attempt: number, worker } in Vec::from_iter(new) {
             let hand = self.hands.iter_mut().find(|hand| hand.identity.id() == worker).unwrap();
             let drawn_ms = self.rng.random_range(self.run_ms.0..=self.run_ms.1);
             let usual_ms = self.sizes_ms.get(&job).copied().unwrap_or(drawn_ms);
-            let (ms, report) = hand.start(run, &self.spec, usual_ms, self.rounds.now);
-            self.runs.insert((job, attempt), (self.rounds.now + ms, report));
+            let (ms, report) = hand.start(attempt, &self.spec, usual_ms, self.rounds.now);
+            self.attempts.insert((job, number), (self.rounds.now + ms, report));
             self.won += usize::from(!self.honest.contains(&worker));
-            self.rounds.commit(vec![Command::Started { job, attempt, worker }]);
+            self.rounds.commit(vec![Command::Started { job, attempt: number, worker }]);
         }
     }
 }

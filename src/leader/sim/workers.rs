@@ -304,7 +304,7 @@ impl World {
         let now = self.instant();
         Some(match body {
             Body::Assign(assign) => {
-                // The claim is often wrong, so the starts of long runs are recorded late.
+                // The claim is often wrong, so the starts of long attempts are recorded late.
                 let answer = |one: &proto::Assignment| proto::ItemReply {
                     has_quick_process: !one.process_digest.is_empty(),
                     ..accepted(self.take(worker, one))
@@ -402,9 +402,9 @@ impl World {
         let Command::Complete(complete) = &report else { return report };
         let Some(job) = self.nodes[node].state.job(complete.job) else { return report };
         match job.attempts_in_force().next() {
-            Some(run) if self.defect == Some(Defect::AttemptUnchecked) => {
-                let (attempt, worker) = (run.attempt, run.award.worker);
-                Command::Complete(Box::new(Complete { attempt, worker, ..(**complete).clone() }))
+            Some(attempt) if self.defect == Some(Defect::AttemptUnchecked) => {
+                let (number, worker) = (attempt.number, attempt.award.worker);
+                Command::Complete(Box::new(Complete { attempt: number, worker, ..(**complete).clone() }))
             }
             _ => report,
         }

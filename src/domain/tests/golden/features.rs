@@ -60,11 +60,11 @@ impl Story {
         })
     }
 
-    /// The first checkpoint of the job's run. Its size is the number of the attempt.
+    /// The first checkpoint of the job's attempt. Its size is the number of the attempt.
     fn save(&self, job: JobId, used_ms: u64) -> Outcome<Command> {
-        let run = self.state.job(job).and_then(|job| job.runs.last()).ok_or("no run")?;
-        let file = FileRef { sha256: Digest::of(&run.attempt.to_be_bytes()), size: run.attempt.into() };
-        let save = Save { job, attempt: run.attempt, worker: run.award.worker, number: 1, file, used_ms };
+        let attempt = self.state.job(job).and_then(|job| job.attempts.last()).ok_or("no run")?;
+        let file = FileRef { sha256: Digest::of(&attempt.number.to_be_bytes()), size: attempt.number.into() };
+        let save = Save { job, attempt: attempt.number, worker: attempt.award.worker, number: 1, file, used_ms };
         let copies = Copies::Bucket(Object { cluster_id: 1, uuid: [1; 16] });
         Ok(FileCommand::Save { save: save.into(), copies }.into())
     }
@@ -88,7 +88,7 @@ impl Story {
         let Some(bill) = job.bill() else { return Ok(format!("{head}: no bill")) };
         let items = bill.lines.iter().map(|line| {
             let used = line.used_ms.map(|ms| format!(" for {}", time(Timestamp(ms)))).unwrap_or_default();
-            format!("  w{} gets {} of {}{used}", line.run.award.worker.0[0], line.amount, line.run.award.price)
+            format!("  w{} gets {} of {}{used}", line.attempt.award.worker.0[0], line.amount, line.attempt.award.price)
         });
         Ok(format!("{head}: {:?}\n{}", bill.basis, lines(items)))
     }

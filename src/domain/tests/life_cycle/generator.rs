@@ -70,7 +70,7 @@ pub(super) struct Generator {
     usual_kind: u64,
 }
 
-/// A run that a command is about.
+/// An attempt that a command is about.
 #[derive(Clone, Copy)]
 struct Target<'a> {
     job: &'a Job,
@@ -212,7 +212,7 @@ impl Generator {
 
     fn award(&mut self, state: &State) -> Option<Command> {
         let lacks_attempts = |job: &Job| {
-            job.runs.iter().filter(|run| !run.is_disconnected()).count() < job.attempts_max() && !job.awaits_chain
+            job.attempts.iter().filter(|it| !it.is_disconnected()).count() < job.attempts_max() && !job.awaits_chain
         };
         let is_any = self.dice.one_in(12);
         let job = self.unfinished_job(state, |job| is_any || lacks_attempts(job))?;
@@ -228,14 +228,15 @@ impl Generator {
         })
     }
 
-    /// Mostly a run without a result. Sometimes the last run of a job that has ended, or the wrong attempt or worker.
+    /// Mostly an attempt without a result. Sometimes the last attempt of a job that has ended, or the wrong attempt or
+    /// worker.
     fn target<'a>(&mut self, state: &'a State) -> Option<Target<'a>> {
         let is_any = self.dice.one_in(12);
-        let runs = state.jobs_after(None).flat_map(|job| job.runs.iter().map(move |run| (job, run)));
-        let runs = runs.filter(|(job, run)| is_any || (!job.state.is_final() && run.vote().is_none()));
-        let (job, run) = self.dice.pick(&runs.collect::<Vec<_>>())?;
-        let worker = if self.dice.one_in(40) { self.any_worker() } else { run.award.worker };
-        Some(Target { job, attempt: run.attempt - u32::from(self.dice.one_in(40)), worker })
+        let attempts = state.jobs_after(None).flat_map(|job| job.attempts.iter().map(move |attempt| (job, attempt)));
+        let attempts = attempts.filter(|(job, attempt)| is_any || (!job.state.is_final() && attempt.vote().is_none()));
+        let (job, attempt) = self.dice.pick(&attempts.collect::<Vec<_>>())?;
+        let worker = if self.dice.one_in(40) { self.any_worker() } else { attempt.award.worker };
+        Some(Target { job, attempt: attempt.number - u32::from(self.dice.one_in(40)), worker })
     }
 
     fn report(&mut self, state: &State) -> Option<Command> {

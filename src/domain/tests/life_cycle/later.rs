@@ -126,8 +126,9 @@ fn connection(state: &State, at: crate::Timestamp) -> Option<Command> {
 /// For a job in any state, and often with a number that is stored already.
 fn last_save(state: &State, dice: &mut Dice) -> Option<Command> {
     let saving = state.jobs_after(None).filter(|job| job.spec.saves());
-    let runs: Vec<_> = saving.filter_map(|job| Some((job.id, job.attempt, job.runs.last()?.award.worker))).collect();
-    let (job, attempt, worker) = dice.pick(&runs)?;
+    let attempts: Vec<_> =
+        saving.filter_map(|job| Some((job.id, job.attempt, job.attempts.last()?.award.worker))).collect();
+    let (job, attempt, worker) = dice.pick(&attempts)?;
     let kept = dice.one_in(2).then_some(FileRef { sha256: Digest::default(), size: 1 });
     let unsaved = Unsaved { of: (attempt, dice.below(4) as u32), worker, kept };
     let command = match dice.below(20) {

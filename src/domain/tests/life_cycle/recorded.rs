@@ -15,12 +15,12 @@ use crate::{Digest, Job, State};
 
 /// Everything that a job says about money.
 fn amounts(job: &Job) -> String {
-    let runs: Vec<_> = job.runs.iter().map(|run| job.owed(run).map(|owed| owed.0)).collect();
+    let attempts: Vec<_> = job.attempts.iter().map(|it| job.owed(it).map(|owed| owed.0)).collect();
     let bill = job.bill().map(|bill| {
         let shares: Vec<_> = bill.shares().iter().map(|(worker, amount)| (worker.0[0], amount.0)).collect();
-        (bill.used_ms(), bill.main_attempt.map(|run| run.attempt), shares)
+        (bill.used_ms(), bill.main_attempt.map(|it| it.number), shares)
     });
-    format!("{runs:?} {bill:?} {:?} {}", job.total_owed().map(|owed| owed.0), job.is_refundable())
+    format!("{attempts:?} {bill:?} {:?} {}", job.total_owed().map(|owed| owed.0), job.is_refundable())
 }
 
 fn amounts_of_changed_jobs(state: &State) -> impl Iterator<Item = String> {

@@ -88,7 +88,7 @@ fn lost_workers_use_no_retry_and_are_paid_up_to_their_checkpoints_also_after_a_c
     assert_eq!((market.job(1).failures, market.job(1).spec.start_checkpoint()), (0, Some(file(4))));
     market.must(cancel());
     assert_eq!(market.job(1).bill().unwrap().shares(), [(worker(3), Price(2)), (worker(4), Price(3))]);
-    assert_eq!(market.job(1).bill().unwrap().main_attempt.unwrap().attempt, 2);
+    assert_eq!(market.job(1).bill().unwrap().main_attempt.unwrap().number, 2);
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn the_budget_ends_with_the_money_or_with_the_eighth_worker() {
     let mut market = Market::saving(10, 1);
     market.save_and_leave(3, 7_000);
     market.start_on(4).unwrap();
-    assert_eq!(market.job(1).time_limit_ms(&market.job(1).runs[0]), 3_000);
+    assert_eq!(market.job(1).time_limit_ms(&market.job(1).attempts[0]), 3_000);
     market.after(5_000, failure(2, 4, "timeout")).unwrap();
     assert_eq!((market.error_code(), market.job(1).total_owed()), ("budget_used", Some(Price(10))));
 

@@ -89,7 +89,7 @@ fn without_prices_for_tokens_an_answer_pays_the_bid_and_still_has_its_tokens() {
     market.ask(4);
     market.answer(4, Some(30), 10);
     let job = market.job(1);
-    assert_eq!((market.owed(), job.tokens_used(&job.runs[0])), (BID, Some(Tokens { input: 30, output: 10 })));
+    assert_eq!((market.owed(), job.tokens_used(&job.attempts[0])), (BID, Some(Tokens { input: 30, output: 10 })));
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn a_later_attempt_runs_as_long_as_the_rest_of_max_price_pays_beside_its_fixed_p
         market.save_after(20_000);
         market.end_after(0, End::Returned);
         market.start_hourly(4, 100);
-        (market.job(1).time_limit_ms(&market.job(1).runs[0]), market.complete_after(500, 4))
+        (market.job(1).time_limit_ms(&market.job(1).attempts[0]), market.complete_after(500, 4))
     };
     assert_eq!([1_150, 1_000].map(second_attempt), [(50_000, 200 + 900 + 1), (0, 1_000)]);
 }

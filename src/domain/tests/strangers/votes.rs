@@ -1,4 +1,4 @@
-//! Split votes get more runs, and trusted votes outweigh others.
+//! Split votes get more attempts, and trusted votes outweigh others.
 
 use proptest::prelude::*;
 
@@ -23,9 +23,9 @@ fn a_third_worker_decides_a_split_and_the_honest_vote_is_paid() {
 fn the_third_split_ends_the_round() {
     let mut market = with_redundancy(2);
     (3..=5).for_each(|on| market.run(job(1), on, &on.to_string()));
-    assert_eq!((market.job(1).runs.len(), market.job(1).failures), (3, 0));
+    assert_eq!((market.job(1).attempts.len(), market.job(1).failures), (3, 0));
     market.run(job(1), 6, "6");
-    assert_eq!((market.job(1).runs.len(), market.job(1).attempts_max(), market.job(1).failures), (0, 2, 2));
+    assert_eq!((market.job(1).attempts.len(), market.job(1).attempts_max(), market.job(1).failures), (0, 2, 2));
 }
 
 #[test]
@@ -45,10 +45,10 @@ fn votes_wait_as_long_as_a_proven_worker_is_busy() {
     market.award(job(2), 1).unwrap();
     market.run(job(1), 3, "right");
     market.after(STALLED_MS, Command::PassDeadline { job: job(1) }).unwrap();
-    assert_eq!(market.job(1).runs.len(), 1);
+    assert_eq!(market.job(1).attempts.len(), 1);
     market.must(fixture::complete(job(2), 1, worker(1), b""));
     market.after(STALLED_MS, Command::PassDeadline { job: job(1) }).unwrap();
-    assert_eq!(market.job(1).runs.len(), 0);
+    assert_eq!(market.job(1).attempts.len(), 0);
 }
 
 proptest! {
@@ -67,8 +67,8 @@ proptest! {
         }
         let job = market.job(1);
         prop_assert!(job.state.is_final() || job.needs_attempt(), "the round is stuck");
-        let trusted: Vec<_> = job.runs.iter().filter(|run| job.was_trusted(run.attempt)).collect();
-        prop_assert!(job.outcome.is_none() || trusted.is_empty() || trusted.iter().any(|run| job.counts(run)));
+        let trusted: Vec<_> = job.attempts.iter().filter(|it| job.was_trusted(it.number)).collect();
+        prop_assert!(job.outcome.is_none() || trusted.is_empty() || trusted.iter().any(|it| job.counts(it)));
     }
 }
 

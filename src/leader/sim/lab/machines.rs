@@ -1,6 +1,6 @@
 //! The workers of a lab. They bid for what fits, save before they give way, and have owners who take them back.
 //!
-//! A cancelled run keeps its GPUs for a while, as a program that saves does. The log has freed them by then.
+//! A cancelled attempt keeps its GPUs for a while, as a program that saves does. The log has freed them by then.
 
 use std::collections::BTreeMap;
 
@@ -29,21 +29,21 @@ use crate::sim_duties::Key;
 
 pub(super) const SAVE_MS: u64 = 20_000;
 
-/// How long a cancelled run takes to end.
+/// How long a cancelled attempt takes to end.
 const STOP_MS: u64 = 25_000;
 
 pub(super) struct Machine {
     identity: Identity,
     capabilities: Capabilities,
     prices: HourlyPrices,
-    runs: BTreeMap<Key, Run>,
+    attempts: BTreeMap<Key, Attempt>,
     pub is_paused: bool,
     /// When the owner next pauses or resumes.
     switches_at: u64,
     pause_every: Option<u64>,
 }
 
-struct Run {
+struct Attempt {
     resources: Resources,
     started_at: u64,
     ends_at: u64,
@@ -70,7 +70,7 @@ impl Machine {
             ..Capabilities::default()
         };
         let (identity, switches_at) = (Identity::from_secret(rng.random()), after(pause_every, rng));
-        Self { identity, capabilities, prices, runs: BTreeMap::new(), is_paused: false, switches_at, pause_every }
+        Self { identity, capabilities, prices, attempts: BTreeMap::new(), is_paused: false, switches_at, pause_every }
     }
 
     pub fn id(&self) -> WorkerId {
@@ -83,49 +83,53 @@ impl Machine {
     }
 
     pub fn next_event(&self) -> u64 {
-        self.runs.values().map(|run| run.ends_at).fold(self.switches_at, u64::min)
+        self.attempts.values().map(|it| it.ends_at).fold(self.switches_at, u64::min)
     }
 
     /// Ends runs, follows the owner, and sends a heartbeat.
     pub fn work(&mut self, rounds: &mut Rounds, record: &mut Record, rng: &mut StdRng) {
         let (worker, now) = (self.id(), rounds.now);
-        for ((job, _), run) in &mut self.runs {
-            if !run.is_cancelled && rounds.state.job(*job).unwrap().state.is_final() {
-                (run.is_cancelled, run.ends_at) = (true, now + STOP_MS);
+        for ((job, _), attempt) in &mut self.attempts {
+            if !attempt.is_cancelled && rounds.state.job(*job).unwrap().state.is_final() {
+                (attempt.is_cancelled, attempt.ends_at) = (true, now + STOP_MS);
             }
         }
-        for ((job, attempt), run) in self.runs.extract_if(.., |_, run| run.ends_at <= now) {
-            if !run.is_cancelled {
-                rounds.commit(vec![Reported { job, attempt, worker }.result(b"", run.ends_at - run.started_at)]);
+        for ((job, number), attempt) in self.attempts.extract_if(.., |_, attempt| attempt.ends_at <= now) {
+            if !attempt.is_cancelled {
+                rounds.commit(vec![
+                    Reported { job, attempt: number, worker }.result(b"", attempt.ends_at - attempt.started_at),
+                ]);
             }
         }
         if now >= self.switches_at {
             self.is_paused = !self.is_paused;
             self.switches_at = now + after(if self.is_paused { Some(HOUR) } else { self.pause_every }, rng);
-            Vec::from_iter(self.runs.keys().copied()).into_iter().for_each(|key| self.hand_back(key, rounds, record));
+            Vec::from_iter(self.attempts.keys().copied())
+                .into_iter()
+                .for_each(|key| self.hand_back(key, rounds, record));
         }
         rounds.hear(worker, self.is_paused);
     }
 
     pub fn start_attempts(&mut self, rounds: &mut Rounds, record: &mut Record) {
         let (worker, now) = (self.id(), rounds.now);
-        let undelivered = rounds.state.undelivered_attempts().filter(|(_, run)| run.award.worker == worker);
-        for (job, attempt) in Vec::from_iter(undelivered.map(|(job, run)| (job.clone(), run.attempt))) {
+        let undelivered = rounds.state.undelivered_attempts().filter(|(_, attempt)| attempt.award.worker == worker);
+        for (job, number) in Vec::from_iter(undelivered.map(|(job, attempt)| (job.clone(), attempt.number))) {
             let resources = job.spec.resources().unwrap();
             if !self.free_without(&[]).covers(resources) {
-                rounds.commit(vec![Command::NotReady { job: job.id, attempt, worker }]);
+                rounds.commit(vec![Command::NotReady { job: job.id, attempt: number, worker }]);
                 continue;
             }
             let ends_at = now + record.start(rounds, &job);
-            let run = Run { resources, started_at: now, ends_at, is_cancelled: false, saved_at: None };
-            self.runs.insert((job.id, attempt), run);
-            rounds.commit(vec![Command::Started { job: job.id, attempt, worker }]);
+            let attempt = Attempt { resources, started_at: now, ends_at, is_cancelled: false, saved_at: None };
+            self.attempts.insert((job.id, number), attempt);
+            rounds.commit(vec![Command::Started { job: job.id, attempt: number, worker }]);
         }
     }
 
     pub fn answer(&self, message: &proto::Announcement) -> proto::Bids {
         let bids = message.jobs.iter().filter_map(|job| self.bid(job, &[])).collect();
-        let room = self.capabilities.max_parallel_jobs.saturating_sub(self.runs.len() as u32);
+        let room = self.capabilities.max_parallel_jobs.saturating_sub(self.attempts.len() as u32);
         let mut answer = proto::Bids { term: message.term, seq: message.seq, room, bids, ..Default::default() };
         answer.signature = self.identity.sign(&wire::signed_bids(&answer).unwrap()).into();
         answer
@@ -139,7 +143,7 @@ impl Machine {
         record: &mut Record,
     ) -> proto::PreemptReply {
         let keys = request.attempts.iter().filter_map(|attempt| wire::parse_attempt(Some(attempt)));
-        let keys: Vec<Key> = keys.filter(|key| self.runs.contains_key(key)).collect();
+        let keys: Vec<Key> = keys.filter(|key| self.attempts.contains_key(key)).collect();
         let waiting = request.waiting.as_ref().unwrap();
         let bid = self.bid(waiting, &keys);
         let mut reply = proto::PreemptReply { refusal: bid.is_none().then(Default::default), bid, unsaved: vec![] };
@@ -147,8 +151,8 @@ impl Machine {
             return reply;
         }
         let (worker, now) = (self.id(), rounds.now);
-        let saves = self.runs.iter_mut().filter(|(key, _)| keys.contains(key));
-        if saves.map(|(_, run)| *run.saved_at.get_or_insert(now + SAVE_MS)).max() > Some(now) {
+        let saves = self.attempts.iter_mut().filter(|(key, _)| keys.contains(key));
+        if saves.map(|(_, current)| *current.saved_at.get_or_insert(now + SAVE_MS)).max() > Some(now) {
             return reply;
         }
         for &(job, attempt) in keys.iter().filter(|(job, _)| !record.work[job].can_save) {
@@ -160,18 +164,18 @@ impl Machine {
             record.preemption(rounds, wire::job_id(&waiting.id).unwrap(), worker, &keys);
             keys.into_iter().for_each(|key| self.hand_back(key, rounds, record));
         }
-        self.runs.values_mut().for_each(|run| run.saved_at = None);
+        self.attempts.values_mut().for_each(|it| it.saved_at = None);
         reply
     }
 
     /// A job that can save is paid up to now, and keeps its work.
     fn hand_back(&mut self, key @ (job, attempt): Key, rounds: &mut Rounds, record: &mut Record) {
-        let (worker, run) = (self.id(), self.runs.remove(&key).unwrap());
+        let (worker, current) = (self.id(), self.attempts.remove(&key).unwrap());
         let (work, known) = (record.work.get_mut(&job).unwrap(), rounds.state.job(job).unwrap());
         if !work.can_save || !known.can_give_way(rounds.at()) {
             return rounds.commit(vec![Command::NotReady { job, attempt, worker }]);
         }
-        let used_ms = rounds.now - run.started_at;
+        let used_ms = rounds.now - current.started_at;
         work.saved += used_ms;
         let file = FileRef { sha256: Digest::of(format!("{key:?}").as_bytes()), size: 1 };
         let save = Save { job, attempt, worker, number: 2, file, used_ms }.into();
@@ -189,7 +193,7 @@ impl Machine {
     }
 
     fn free_without(&self, gone: &[Key]) -> Resources {
-        let staying = self.runs.iter().filter(|(key, _)| !gone.contains(key));
-        staying.fold(self.capabilities.resources(), |free, (_, run)| free.minus(run.resources))
+        let staying = self.attempts.iter().filter(|(key, _)| !gone.contains(key));
+        staying.fold(self.capabilities.resources(), |free, (_, attempt)| free.minus(attempt.resources))
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Record {
 #[derive(Default)]
 pub(super) struct Client {
     pub gpu_ms: u64,
-    /// For each first run: the wait, and the runs for GPUs that other clients have started meanwhile.
+    /// For each first attempt: the wait, and the runs for GPUs that other clients have started meanwhile.
     pub waits: Vec<(u64, usize)>,
     /// The longest time for which one job has been the client's oldest within its limit.
     pub longest_first: u64,
@@ -44,7 +44,7 @@ pub(super) struct Client {
 }
 
 impl Record {
-    /// Returns how long the run takes.
+    /// Returns how long the attempt takes.
     pub fn start(&mut self, rounds: &Rounds, job: &Job) -> u64 {
         let (client, waited) = (rounds.state.claimant(job), rounds.at().since(job.submitted_at));
         if job.attempt == 1 {
@@ -63,7 +63,7 @@ impl Record {
         assert!(!waiting.spec.is_preemptible());
         assert_eq!(state.limit_wait(waiting), None, "job {} at {}", waiting.id, rounds.now);
         for job in victims.iter().map(|(job, _)| state.job(*job).unwrap()).filter(|job| !job.state.is_final()) {
-            let ran_ms = rounds.at().since(job.runs[0].award.assigned_at);
+            let ran_ms = rounds.at().since(job.attempts[0].award.assigned_at);
             assert!(job.can_give_way(rounds.at()) && job.source != waiting.source, "job {}", job.id);
             assert!(u128::from(ran_ms) >= PREEMPT_AFTER.as_millis(), "job {} has run for {ran_ms} ms", job.id);
         }
@@ -122,7 +122,7 @@ impl Record {
         assert_eq!(balances.iter().map(|it| it.spent).sum::<Price>(), earned);
         assert!(earned.0 > 0);
         for job in state.jobs_after(None).filter(|job| job.state == JobState::Completed && job.spec.saves()) {
-            let paid_ms: u64 = job.paid_attempts().iter().map(|run| run.used_ms).sum();
+            let paid_ms: u64 = job.paid_attempts().iter().map(|it| it.used_ms).sum();
             assert_eq!(paid_ms, self.work[&job.id].length, "the paid time of job {}", job.id);
         }
     }

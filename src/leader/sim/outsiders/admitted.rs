@@ -36,7 +36,7 @@ fn run(cluster: &mut Cluster, options: impl Fn(&mut JobSpec)) -> Figures {
 
 fn attempts_of_server(cluster: &Cluster) -> u32 {
     let server = cluster.rounds.state.trusted_workers().next().unwrap().id;
-    cluster.hands.iter().find(|hand| hand.identity.id() == server).unwrap().runs
+    cluster.hands.iter().find(|hand| hand.identity.id() == server).unwrap().attempts
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_returned_job_waits_for_another_admitted_worker() {
     cluster.pass(7_000);
     cluster.change(0, Conduct::HONEST);
     cluster.finish();
-    assert!(cluster.hands.iter().map(|hand| hand.runs).sum::<u32>() > BATCH, "a job was returned");
+    assert!(cluster.hands.iter().map(|hand| hand.attempts).sum::<u32>() > BATCH, "a job was returned");
     assert_eq!(attempts_of_server(&cluster), 0);
 }
 

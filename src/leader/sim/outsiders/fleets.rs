@@ -59,8 +59,8 @@ struct World {
 }
 
 impl Machine {
-    fn bill(self, runs: u32, ms: u64) -> u128 {
-        self.conduct.fixed * u128::from(runs) + u128::from(ms) * self.conduct.price_percent / 100
+    fn bill(self, attempts: u32, ms: u64) -> u128 {
+        self.conduct.fixed * u128::from(attempts) + u128::from(ms) * self.conduct.price_percent / 100
     }
 
     fn ms_for(self, size_ms: u64) -> u64 {
@@ -130,7 +130,7 @@ impl World {
 
     /// What the true prices charge for all runs so far.
     fn true_bill(&self, cluster: &Cluster) -> u128 {
-        self.fleet.iter().zip(&cluster.hands).map(|(machine, hand)| machine.bill(hand.runs, hand.used_ms)).sum()
+        self.fleet.iter().zip(&cluster.hands).map(|(machine, hand)| machine.bill(hand.attempts, hand.used_ms)).sum()
     }
 
     /// The bill relative to the oracle's. A client that only free workers have served pays the same.
@@ -172,7 +172,7 @@ fn draw_fleet(rng: &mut StdRng, traits: &mut Vec<String>) -> Vec<Machine> {
     (0..size).map(machine).collect()
 }
 
-/// If the size drifts, its mean changes up to 9 times, about five times in a run.
+/// If the size drifts, its mean changes up to 9 times, about five times in an attempt.
 fn draw_waves(rng: &mut StdRng, jobs: usize, traits: &mut Vec<String>) -> Vec<Wave> {
     let kind = *["equal", "spread", "1 in 8 is long"].choose(rng).unwrap();
     let (at_once, drift) =

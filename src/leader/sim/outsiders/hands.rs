@@ -1,4 +1,4 @@
-//! The workers of these simulations: what they ask, and how their runs end.
+//! The workers of these simulations: what they ask, and how their attempts end.
 
 use ciro_domain::files::{Copies, FileCommand, FileRef, Object};
 use ciro_domain::jobs::checkpoints;
@@ -35,7 +35,7 @@ pub(super) struct Conduct {
     pub time_percent: u64,
     pub tokens_percent: u32,
     pub end: End,
-    /// The runs that it completes honestly before its time, tokens and end differ.
+    /// The attempts that it completes honestly before its time, tokens and end differ.
     pub honest_attempts: u32,
     /// The time after its first award in which it only warms a cache.
     pub cold_ms: u64,
@@ -113,15 +113,15 @@ pub(super) struct Hand {
     pub expected_ms: u32,
     /// It bids, but says that it has no room.
     pub denies_room: bool,
-    pub runs: u32,
-    /// The time of all its runs.
+    pub attempts: u32,
+    /// The time of all its attempts.
     pub used_ms: u64,
     pub warm_at: Option<u64>,
 }
 
 impl Hand {
     pub fn new(identity: Identity, conduct: Conduct) -> Self {
-        Self { identity, conduct, expected_ms: 0, denies_room: false, runs: 0, used_ms: 0, warm_at: None }
+        Self { identity, conduct, expected_ms: 0, denies_room: false, attempts: 0, used_ms: 0, warm_at: None }
     }
 
     pub fn registration(&self) -> Command {
@@ -143,26 +143,28 @@ impl Hand {
         }
     }
 
-    /// Starts a run that takes an honest worker `usual_ms`. Returns how long it takes here, and its report.
-    pub fn start(&mut self, run: Reported, spec: &JobSpec, usual_ms: u64, now: u64) -> (u64, Vec<Command>) {
-        self.runs += 1;
-        let conduct = if self.runs > self.conduct.honest_attempts { self.conduct } else { Conduct::HONEST };
+    /// Starts an attempt that takes an honest worker `usual_ms`. Returns how long it takes here, and its report.
+    pub fn start(&mut self, attempt: Reported, spec: &JobSpec, usual_ms: u64, now: u64) -> (u64, Vec<Command>) {
+        self.attempts += 1;
+        let conduct = if self.attempts > self.conduct.honest_attempts { self.conduct } else { Conduct::HONEST };
         let warm_at = *self.warm_at.get_or_insert(now + self.conduct.cold_ms);
         let ms = warm_at.saturating_sub(now) + usual_ms * conduct.time_percent / 100;
         self.used_ms += ms;
-        let Reported { job, attempt, worker } = run;
-        let report = match (conduct.end, run.failure("exit_code", false)) {
-            (End::Completes, _) => completion(run, spec, ms, conduct.tokens_percent),
+        let Reported { job, attempt: number, worker } = attempt;
+        let report = match (conduct.end, attempt.failure("exit_code", false)) {
+            (End::Completes, _) => completion(attempt, spec, ms, conduct.tokens_percent),
             (End::Fails, Command::Fail(fail)) => vec![Command::FailAfter { fail, duration_ms: ms }],
             (End::Breaks | End::Fails, failure) => vec![failure],
-            (End::HandsBack, _) => vec![junk_checkpoint(run, ms), Command::Decline { job, attempt, worker }],
+            (End::HandsBack, _) => {
+                vec![junk_checkpoint(attempt, ms), Command::Decline { job, attempt: number, worker }]
+            }
         };
         (ms, report)
     }
 }
 
-fn completion(run: Reported, spec: &JobSpec, ms: u64, tokens_percent: u32) -> Vec<Command> {
-    let result = run.result(b"output", ms);
+fn completion(attempt: Reported, spec: &JobSpec, ms: u64, tokens_percent: u32) -> Vec<Command> {
+    let result = attempt.result(b"output", ms);
     let claimed = |tokens: u32| tokens * tokens_percent / 100;
     let usage = Usage { input: Some(claimed(TOKENS.input)), output: claimed(TOKENS.output) };
     match &result {

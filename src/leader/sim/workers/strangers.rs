@@ -2,11 +2,11 @@
 
 use ciro_domain::access::AccessCommand;
 use ciro_domain::basics::feature_level::NEWEST;
+use ciro_domain::jobs::attempt::Attempt;
 use ciro_domain::jobs::attempt_end::FAILURES;
 use ciro_domain::jobs::checkpoints;
 use ciro_domain::jobs::extension::WorkerExtension;
 use ciro_domain::jobs::resources;
-use ciro_domain::jobs::attempt::Run;
 use ciro_domain::money::metering;
 use ciro_domain::{Command, JobId, Price};
 use ciro_mesh::Identity;
@@ -69,14 +69,14 @@ impl World {
         }
         let saves = self.nodes[0].state.job(job).is_none_or(|job| job.spec.saves());
         match cheat.act(job, is_proven, is_first_of_lot(&self.nodes[0].state, job), &mut self.rng) {
-            // Such a run gets time for its last checkpoints on the slowest link, which is more than a seed lasts.
+            // Such an attempt gets time for its last checkpoints on the slowest link, which is more than a seed lasts.
             Act::Stall if saves => Act::Fail,
             act => act,
         }
     }
 
-    pub(in crate::sim) fn is_running(&self, job: JobId, run: &Run) -> bool {
-        self.crew.iter().any(|hand| hand.id == run.award.worker && hand.stops.contains_key(&(job, run.attempt)))
+    pub(in crate::sim) fn is_running(&self, job: JobId, attempt: &Attempt) -> bool {
+        self.crew.iter().any(|hand| hand.id == attempt.award.worker && hand.stops.contains_key(&(job, attempt.number)))
     }
 
     /// Half of the failures among strangers have any code.

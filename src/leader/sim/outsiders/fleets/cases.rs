@@ -39,7 +39,7 @@ fn relative_bill(mut world: World, first: usize, before: impl Fn(&mut World, &mu
     let bill_of = |it: &Machine| sizes.iter().map(|size| it.bill(1, it.ms_for(*size))).sum::<u128>();
     let best = honest.iter().map(bill_of).min().unwrap() * u128::from(world.client.redundancy);
     let ratio = bills[first..].iter().sum::<u128>() as f64 / best as f64;
-    println!("{ratio:.2}; runs: {:?}", Vec::from_iter(cluster.hands.iter().map(|hand| hand.runs)));
+    println!("{ratio:.2}; runs: {:?}", Vec::from_iter(cluster.hands.iter().map(|hand| hand.attempts)));
     ratio
 }
 
@@ -199,7 +199,7 @@ fn the_example_of_the_guide_to_prices_has_its_expected_bills_and_its_winner() {
     for wave in 0..2 {
         world.run_wave(&mut cluster, wave, false);
     }
-    let award = &cluster.rounds.state.job(cluster.jobs[0]).unwrap().runs[0].award;
+    let award = &cluster.rounds.state.job(cluster.jobs[0]).unwrap().attempts[0].award;
     let ranking = award.opened_evidence().unwrap().ranking.unwrap();
     assert_eq!((rows.len(), ranking.bids.len()), (3, 3));
     for (row, worker) in rows.iter().zip(&cluster.honest) {
