@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ciro_domain::access::ClientId;
-use ciro_domain::jobs::resources::{Resources, Room};
 use ciro_domain::jobs::attempt::Attempt;
+use ciro_domain::jobs::resources::{Resources, Room};
 use ciro_domain::workers::matching::may_win;
 use ciro_domain::{Job, JobId, State, Timestamp, Worker, WorkerId};
 
