@@ -158,7 +158,7 @@ mod tests {
             state,
             attempt: lines.iter().map(|line| line.1).max().unwrap_or_default(),
             failures: 0,
-            runs: vec![],
+            attempts: vec![],
             outcome: None,
             error: Some(Box::new(JobError { code: "x".to_owned(), detail: String::new() })),
             submitted_at: Timestamp::default(),
