@@ -61,7 +61,7 @@ impl Monitored for Summary {
         // to return its escrow.
         ("events_lost", events_lost),
         // The configuration names another vault than the cluster uses. Correct it, or change the vault with `blockchain
-        // reset`.
+        // reset`. That gives up all balances, and whatever the earlier vault still owes.
         ("other_vault", vault::other_vault),
         // No prepaid job is awarded, because the vault is being changed, or could not be read or charged. The text and
         // the leader's alarms say why.

@@ -69,8 +69,8 @@ pub struct ParkedBody {
     pub stage: &'static str,
     /// A stable code for the reason why the stage cannot be settled:
     ///
-    /// * `limit_too_low`: it takes more than its client's charge limit in the contract. Retry it when the client has
-    ///   raised the limit.
+    /// * `limit_too_low`: its `max_price` times its `redundancy` is above its client's charge limit in the contract.
+    ///   Run `blockchain dlq retry` when the client has raised the limit.
     /// * `no_payout_address`: its worker has no known account on Starknet. It continues when the worker names one.
     /// * `escrow_low`: it needs more escrow than the account has or the contract may take. It continues when there is
     ///   enough.
