@@ -22,6 +22,8 @@ from proxy import Proxy
 from ciro import AsyncClient, CiroError, Client, JobFailed
 
 NEVER = {"type": "nobody", "payload": ""}
+# The last request is made if a log ends before its job, to learn whether another attempt follows.
+FOLLOWS = re.compile(r"follow=true|[0-9a-f]\?consistency|/explain|\?wait=terminal&timeout_secs=1$")
 
 
 @pytest.fixture(scope="module")
@@ -36,10 +38,10 @@ class Recorder(Proxy):
         super().__init__(devnet.urls()[0], up=lambda data: self.sent.append(data) or up(data), **options)
 
     def take_requests(self):
-        """Leaves out those for the job types, and those that a slow job causes while it runs."""
+        """Leaves out those for the job types, and those with which a client follows the prints of a slow job."""
         sent, self.sent = b"\n".join(self.sent).decode("latin-1"), []
         found = re.findall(r"^((?:GET|POST|PUT) /\S*) HTTP", sent, re.MULTILINE)
-        return [it for it in found if not re.search(r"/job-types|follow=true|[0-9a-f]\?consistency|/explain", it)]
+        return [it for it in found if "/job-types" not in it and not FOLLOWS.search(it)]
 
 
 @contextlib.contextmanager

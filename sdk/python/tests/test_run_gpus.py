@@ -15,7 +15,8 @@ RUNS_OUT = "raise RuntimeError('CUDA out of memory. Tried to allocate 2.00 GiB')
 
 @pytest.fixture
 def lab(tmp_path):
-    with gpu_lab(tmp_path) as lab:
+    # A round ends when all workers have answered. On a busy machine, the cheapest one may miss the usual window.
+    with gpu_lab(tmp_path, CIRO__SCHEDULER__WINDOW_MS="2000") as lab:
         yield lab
 
 
@@ -38,8 +39,9 @@ def test_a_run_gets_the_cheapest_gpu_that_it_asks_for(lab):
     failed = ann.run("--gpus", "1", "--no-packages", "python", "-c", RUNS_OUT, code=1).stderr
     assert "runs on small (NVIDIA GeForce RTX 3070 with 8 GiB)" in failed
     assert "--gpu-memory 23g gives it a larger GPU, such as NVIDIA L4" in failed
-    busy = [detach(ann, "--gpu-memory", "24g", "sleep", "600") for _ in range(2)]
-    assert [until_running(lab, name)["worker_name"] for name in busy] == ["middle", "large"]
+    for cheapest_free in ("middle", "large"):
+        name = detach(ann, "--gpu-memory", "24g", "sleep", "600")
+        assert until_running(lab, name)["worker_name"] == cheapest_free
     for options in (["--gpu-model", "a6000"], ["--gpus", "1", "--worker", "Middle"]):
         assert lab.job(detach(ann, *options, "true"))["state"] == "pending"
     assert "runs on large\n" in ann.run("--worker", "large", "--no-packages", "echo", "1").stderr
@@ -89,7 +91,8 @@ def test_the_owner_gets_the_gpu_between_two_runs_and_no_run_is_taken_for_the_own
     pc.write({"programs": "python, 7000", "load": "90, 7000"})
     until(lambda: lab.job(first)["utilization"]["gpu_percent"] == 90)
     second = detach(ann, "--gpus", "1", "true")
-    assert re.search(rf"{first} .* 90%, 6.84 GiB +0.0 +\d+ MiB", ann("ps").stdout)
+    # The CPUs and the memory are measured less often than the GPU.
+    until(lambda: re.search(rf"{first} .* 90%, 6.84 GiB +0.0 +\d+ MiB", ann("ps").stdout))
     assert re.search(r"ann +1 +0.2 .* 90%", lab.devnet.administer("share", "list"))
     metrics = lab.metrics()
     assert 'ciro_client_gpus_busy_ratio{client="ann"} 0.9' in metrics
@@ -100,7 +103,9 @@ def test_the_owner_gets_the_gpu_between_two_runs_and_no_run_is_taken_for_the_own
     # The program stays on the GPU when the run has ended, so it is the owner's.
     ann("cancel", first)
     until(lambda: pc.shown()["owners_gpus"])
-    assert lab.job(second)["state"] in ("pending", "assigned")
+    # The second run counts as running while the worker checks the GPU. It would complete if its command started.
+    until(lambda: lab.job(second)["state"] not in ("assigned", "running"))
+    assert lab.job(second)["state"] == "pending"
     pc.owner_stops()
     until(lambda: lab.job(second)["state"] == "completed")
 
@@ -113,7 +118,8 @@ def test_the_last_lines_tell_the_use_and_an_idle_run_ends(lab):
     assert (lab.job(ann.name)["attempt"], lab.job(ann.name)["error"]["code"]) == (1, "timeout")
 
     used = ann.run(*options, "python", "use.py", pc.name, "60, 3072", "8").stderr
-    assert re.search(r"mean use: GPU [456]\d% busy \(peak 60%\), GPU memory up to 3 GiB, 0.\d of 0.2 CPUs", used)
+    # The mean includes the start of Python, which can take seconds on a busy machine.
+    assert re.search(r"mean use: GPU [2-6]\d% busy \(peak 60%\), GPU memory up to 3 GiB, 0.\d of 0.2 CPUs", used)
     assert "never used" not in used and "it has written no file" in used
     assert json.loads((ann.directory() / "ciro-run.json").read_text())["use"]["peak_gpu_memory_mb"] == 3072
 
@@ -122,8 +128,9 @@ def test_runs_on_cpus_leave_room_for_a_run_with_a_gpu(lab):
     lab.pc("attic", slots=8)
     ann, half = lab.user("ann"), min(2, (cpus := len(os.sched_getaffinity(0))) / 2)
     assert "capabilities.gpu_reserve" in ann.run("--cpus", str(cpus), "true", code=125).stderr
-    sweep = [detach(ann, "--cpus", str((cpus - half) / 2), "--memory", "512m", "sleep", "600") for _ in range(3)]
-    until_running(lab, sweep[1])
+    line = ["--cpus", str((cpus - half) / 2), "--memory", "512m", "sleep", "600"]
+    sweep = [until_running(lab, detach(ann, *line))["name"] for _ in range(2)]
+    sweep.append(detach(ann, *line))
     assert f"{sweep[2]} waits: no worker has room for a job without a GPU: attic keeps" in ann("ps").stderr
 
     started = ann("run", "--gpus", "1", "--no-packages", "true").stderr

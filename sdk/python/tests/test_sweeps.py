@@ -205,13 +205,20 @@ def test_in_a_sandbox_a_resumed_run_repeats_only_the_interrupted_command_and_a_c
 
 
 def test_ctrl_c_cancels_a_sweep_and_its_commands_save(ann):
+    def ready_commands():
+        numbers = re.findall(r"\[n=(\d)\] ready", ann("logs", ann.name, code=None).stdout)
+        return numbers if len(numbers) == 2 else None
+
     line = "trap 'echo {n} >saved; exit 0' INT; echo ready; sleep 600"
     with ann.running(*OPTIONS, "--each", "n=1..4", "--per-gpu", "2", "sh", "-c", line) as process:
-        until(lambda: ann("logs", f"{ann.name}.1", code=None).stdout.count("ready") == 2)
+        until(lambda: "is submitted" in process.shown())
+        # The lab has one GPU, and the second run gets it if the worker's bid for the first one is late.
+        ready = until(ready_commands)
         process.send_signal(signal.SIGINT)
         assert process.wait(120) == 130
     assert column(table(ann, ann.name), "state") == ["cancelled"] * 4
-    assert ann.fetched(f"{ann.name}/n=2") == {"saved": "2\n"}
+    for number in ready:
+        assert ann.fetched(f"{ann.name}/n={number}") == {"saved": f"{number}\n"}
 
 
 @pytest.mark.parametrize("padding", [0, pytest.param(300 << 10, marks=pytest.mark.long), 33 << 20])
