@@ -21,7 +21,7 @@ from conftest import PYTHON_IMAGE as IMAGE
 from conftest import ROOT, running, until
 
 from ciro import AsyncClient, CiroError, Client, JobFailed, RemoteError, VerificationError
-from ciro._functions.packages import bundle
+from ciro._functions import bundle
 from ciro._functions.results import answers
 
 

@@ -14,7 +14,8 @@ from test_pools_cases import last_release  # noqa: F401
 from test_projects import install_here, publish, server  # noqa: F401
 
 from ciro import CiroError, RemoteError
-from ciro._functions.packages import bundle, gpus
+from ciro._functions import bundle
+from ciro._packages import gpus
 
 pytestmark = pytest.mark.usefixtures("server")
 

@@ -26,10 +26,10 @@ from test_projects import wheel
 from ciro import CiroError, Client, RemoteError
 from ciro._functions.capture.captured import Captured
 from ciro._functions.capture.modules import OwnModules
-from ciro._functions.packages.requirements import Requirements
 from ciro._functions.results import advice
 from ciro._functions.results.origin import Origin
 from ciro._functions.warned import Warned
+from ciro._packages.requirements import Requirements
 
 LAST_RELEASE = "4e0690e7"
 

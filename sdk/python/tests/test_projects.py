@@ -16,7 +16,8 @@ import pytest
 from conftest import PYTHON_IMAGE, ROOT, running, until
 
 from ciro import CiroError, Client, JobFailed, Url
-from ciro._functions.packages import bundle, installed, packed
+from ciro._functions import bundle
+from ciro._packages import installed, packed
 
 
 def wheel(directory, name, version, source="", needs=(), entry_points=""):

@@ -15,7 +15,7 @@ import pytest
 from test_projects import install_here, publish, sent, server, write  # noqa: F401
 
 from ciro import CiroError
-from ciro._functions.packages import cache, indexes, packed
+from ciro._packages import cache, indexes, packed
 from ciro._runs import command_line
 from ciro._runs.packages import Project, builds, for_run, home, reach, torch_builds
 from ciro._runs.packages.planning import Workers

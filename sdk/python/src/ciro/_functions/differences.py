@@ -13,11 +13,10 @@ from .._keyed import Keyed
 from .._tasks import in_order
 from .._transport import Transport
 from .._uploads import digest_of
-from . import earlier
+from . import bundle, earlier
 from .earlier import Item
 from .job_options import with_timeout
 from .on_worker._ciro.settings import Settings
-from .packages import bundle
 from .results.remote_errors import printable
 
 # All of these are in the inputs of the jobs, of which the cluster tells only the digests.

@@ -17,11 +17,12 @@ from typing import IO, Any, NamedTuple
 
 from .._errors import ApiError, VerificationError
 from .._keyed import Keyed, find_map
+from .._packages import packed
 from .._results import Download
 from .._transport import Transport
 from .._uploads import digest_of
+from . import bundle
 from .on_worker._ciro.settings import CONTEXT
-from .packages import bundle, packed
 
 Item = dict[str, Any]
 FUNCTION = ".ciro-function"

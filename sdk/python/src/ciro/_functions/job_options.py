@@ -11,16 +11,17 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, cast
 
+from .._packages import installed
 from .._submission import JobOptions
+from . import bundle
 from .capture.script import texts_of
 from .on_worker._ciro.settings import Context, Settings
 from .options import FunctionOptions, OwnOptions, is_compared, packages_of, saves
-from .packages import bundle, installed
 from .results import written
 
-IMAGE = f"docker.io/library/python:{bundle.VERSION}-slim"
+IMAGE = f"docker.io/library/python:{installed.PYTHON_VERSION}-slim"
 # The job type of workers that run functions without a container.
-COMMAND = "python" + bundle.VERSION.replace(".", "_")
+COMMAND = "python" + installed.PYTHON_VERSION.replace(".", "_")
 _TIMEOUT_SECS = 3600
 # The part of a job's timeout that is left for its start and its result, and the least and the most seconds of that.
 _MARGIN = 0.02
@@ -54,7 +55,7 @@ def job_options_of(name: str, options: FunctionOptions, kind: str) -> JobOptions
 def settings_of(options: FunctionOptions, kind: str, is_executor: bool) -> Settings:
     machine = f"on {platform_of(options, kind)}" if packages_of(options) else ""
     return {
-        "needs": f"Python {bundle.VERSION} {machine}",
+        "needs": f"Python {installed.PYTHON_VERSION} {machine}",
         "env": {name: str(value) for name, value in (options.get("env") or {}).items()},
         "secrets": sorted(options.get("secrets") or {}),
         "pickles": bool(options.get("pickle_results")),

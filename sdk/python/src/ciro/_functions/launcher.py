@@ -20,11 +20,13 @@ from .._errors import ApiError, CannotTravel, CiroError
 from .._jobs import AsyncJob, jobs_of
 from .._keyed import Keyed, MapSize, error_if_incomplete, find_map, size_of
 from .._map import CONFLICT, FORGOTTEN, Mapper, groups
+from .._packages import gpus, packed
+from .._packages.installed import PYTHON_VERSION
 from .._submission import common_fields, patterns_of, seconds_of
 from .._tasks import in_order
 from .._transport import Transport, log
 from .._uploads import Uploads
-from . import differences, earlier
+from . import bundle, differences, earlier, package_choice
 from .capture import modules
 from .capture.captured import Captured
 from .capture.large import Large
@@ -33,9 +35,8 @@ from .earlier import Item
 from .job_options import COMMAND, IMAGE, context_now, job_options_of, names_by_path, platform_of, settings_of
 from .known_uploads import KnownUploads
 from .on_worker._ciro.settings import CONTEXT, Settings
-from .options import FunctionOptions, has_one_log, is_checked, is_compared, price_within
+from .options import FunctionOptions, has_one_log, is_checked, is_compared, needs_gpu, price_within
 from .outages import Outages
-from .packages import bundle, choice, gpus, packed
 from .repeats import Mark
 from .results import written
 from .results.origin import Origin
@@ -217,7 +218,7 @@ class Launcher:
             *(item for _, item in packages.files),
             *(earlier.context_in(before.shared) if before else await self._store_context(work, own, is_kept)),
         ]
-        if gpus.needs_gpu(options):
+        if needs_gpu(options):
             _require_gpu(fields, packages.torch, machine, before)
         if work.budget is not None:
             await self._limit_price(fields, work, key)
@@ -277,7 +278,7 @@ class Launcher:
         self._offered = None
         raise CiroError(
             "no_workers",
-            f"no worker runs images or Python {bundle.VERSION}; their job types are: {', '.join(offered) or 'none'}",
+            f"no worker runs images or Python {PYTHON_VERSION}; their job types are: {', '.join(offered) or 'none'}",
             f"A worker must allow the image {IMAGE}, or join with --run-here and have this version of Python. "
             'With type="container", the calls wait for one.',
         )
@@ -302,8 +303,10 @@ class Launcher:
         modules.refuse_changes(own, work.captured, self.warned)
         if work.pool:
             work.pool.modules.update(work.captured.modules, own.imports)
-        packages = choice.for_calls(work.captured, work.options, work.pool.modules if work.pool else (), machine)
-        lacking = {} if "image" in work.options else choice.lacking(work.captured.modules, packages)
+        packages = package_choice.for_calls(
+            work.captured, work.options, work.pool.modules if work.pool else (), machine
+        )
+        lacking = {} if "image" in work.options else package_choice.lacking(work.captured.modules, packages)
         for module, name in lacking.items():
             self.warned.once(module, f"{work.name} uses {module}, which workers may lack: add packages=[{name!r}]")
         return packages

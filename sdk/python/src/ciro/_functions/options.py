@@ -112,6 +112,12 @@ def group_size(calls: int, batch: int | None, options: FunctionOptions) -> int:
     return max(1, min(size, calls // _CHECKED_JOBS) if is_checked(options) else size)
 
 
+def needs_gpu(options: FunctionOptions) -> bool:
+    resources, needs = options.get("resources") or {}, options.get("requirements")
+    has_memory = isinstance(needs, dict) and bool(needs.get("min_gpu_memory_gb"))
+    return has_memory or any(map(resources.get, ["gpus", "gpu_model", "min_cuda", "min_compute_capability"]))
+
+
 def price_within(budget: int, jobs: int, options: FunctionOptions) -> int:
     """The highest price for each run with which all runs and checks stay within the budget."""
     runs = Fraction(options.get("redundancy") or 1)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from .._amounts import Currency
 from .._errors import CiroError
-from .._functions.packages import installed
+from .._packages import installed
 from .._transport import Transport
 from . import fetch, record, utilization
 from .archives import LAST, PERIODIC

@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from .. import _tree
-from .._functions.packages.gpus import Torch
+from .._packages.gpus import Torch
 from .money import Funds
 from .offers import Offer
 from .on_worker._ciro_run.names import some

@@ -15,7 +15,7 @@ from typing import IO, Any
 
 from .. import _tree
 from .._errors import ApiError, CiroError
-from .._functions.packages import packed
+from .._packages import packed
 from .._tasks import in_order
 from .._transport import Transport
 from .._uploads import Uploads, digest_of

@@ -10,9 +10,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from .._errors import CiroError
-from .._functions.packages import gpus
-from .._functions.packages.bundle import VERSION
-from .._functions.packages.gpus import Torch
+from .._packages import gpus
+from .._packages.gpus import Torch
+from .._packages.installed import PYTHON_VERSION
 from .money import Funds
 from .offers import Offer, for_run, gpu_text, has_gpu_memory, has_gpu_model, memory_text, preferred
 from .own_view import Needs
@@ -46,7 +46,7 @@ class Wishes(NamedTuple):
     # Set if the run needs its own view of the worker.
     view: Needs | None = None
     # The project's version of Python.
-    python: str = VERSION
+    python: str = PYTHON_VERSION
     # Whether a worker may install the packages, and that Python too.
     may_install: bool = False
     gpu_memory_mb: int | None = None

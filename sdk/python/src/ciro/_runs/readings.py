@@ -10,9 +10,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .. import _credentials
-from .._functions.packages import cache
+from .._packages import cache, remembered
 from . import references
-from .packages import remembered
 from .selection import Entry
 
 _FORMAT = 2

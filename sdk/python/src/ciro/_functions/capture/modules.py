@@ -23,11 +23,11 @@ from typing import IO
 from ... import _ciroignore, _git
 from ..._errors import CannotTravel, CiroError
 from ..._ignore import Matcher
+from ..._packages import installed
 from ..._transport import log
 from ..._tree import Tree, is_sent_as_module
 from ..._uploads import seekable
 from ..known_uploads import stamp_of_files
-from ..packages import installed
 from ..warned import Warned
 from . import module_state
 from .captured import Captured

@@ -3,7 +3,7 @@
 import re
 
 from ..._errors import OR_RUN
-from ..packages.gpus import NO_KERNELS
+from ..._packages.gpus import NO_KERNELS
 
 MODELS = (
     'Call snapshot_download(NAME, local_dir="model") here, pass shared={"model": Path("model")}, and load it from '

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import cache, gpus, locks
+from ..._packages import cache, gpus, locks
 from ..._transport import log
 from ..on_worker._ciro_run.plan import Build, Conda, Pixi, Recipe
 from ..uv_run import UvRun

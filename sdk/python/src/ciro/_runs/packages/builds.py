@@ -5,8 +5,8 @@ from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
 from ..._errors import CiroError
-from ..._functions.packages import cache
-from ..._functions.packages.requirements import text_of
+from ..._packages import cache
+from ..._packages.requirements import text_of
 from ..on_worker._ciro_run.plan import Build
 from .installation import Installation
 

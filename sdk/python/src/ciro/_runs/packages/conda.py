@@ -16,10 +16,10 @@ import yaml
 
 from ... import _credentials
 from ..._errors import CiroError
-from ..._functions.packages import cache, installed
-from ..._functions.packages.requirements import text_of
+from ..._packages import cache, installed, remembered
+from ..._packages.requirements import text_of
 from ..on_worker._ciro_run.plan import Conda
-from . import builds, reach, remembered
+from . import builds, reach
 from .home import Home
 from .installation import Installation
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import cache, installed
-from ..._functions.packages.requirements import Requirements, document_of, has_table, name_in, text_of
+from ..._packages import cache, installed
+from ..._packages.requirements import Requirements, document_of, has_table, name_in, text_of
 from ..uv_run import UvRun
 from .installation import Installation
 

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import bundle
-from ..._functions.packages.indexes import Uv, UvFailed
+from ..._packages.indexes import Uv, UvFailed
+from ..._packages.installed import FULL_PYTHON_VERSION, PYTHON_VERSION
 from ..uv_run import UvRun
 
 PYTHON = re.compile(r"python[\d.]*(\.exe)?")
@@ -50,7 +50,7 @@ class Home(NamedTuple):
 
 
 def own() -> Home:
-    return Home(bundle.FULL_VERSION, sys.prefix, sys.path, sys.executable)
+    return Home(FULL_PYTHON_VERSION, sys.prefix, sys.path, sys.executable)
 
 
 def find(program: str, uv: UvRun | None, root: Path) -> Home:
@@ -113,7 +113,7 @@ def _of_uv(uv: UvRun) -> Home:
     if is_in_environment(python):
         return _in_environment(Path(python).parents[1])
     found = _asked(python)
-    return own() if found.minor_version() == bundle.VERSION else found
+    return own() if found.minor_version() == PYTHON_VERSION else found
 
 
 def _asked(python: str) -> Home:

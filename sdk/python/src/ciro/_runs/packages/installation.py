@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ... import _credentials
-from ..._functions.packages import cache, installed, pure
-from ..._functions.packages.requirements import name_in
-from . import remembered
+from ..._packages import cache, installed, pure, remembered
+from ..._packages.requirements import name_in
 from .home import Home
 
 CLIENT = "ciro-client"

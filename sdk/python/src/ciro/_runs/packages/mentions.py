@@ -10,8 +10,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from ..._functions.packages import cache
-from . import remembered
+from ..._packages import cache, remembered
 
 CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
 _FORMAT = 5

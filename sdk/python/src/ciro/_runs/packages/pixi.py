@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from ..._errors import CiroError
-from ..._functions.packages import cache
-from ..._functions.packages.requirements import has_table, text_of
+from ..._packages import cache
+from ..._packages.requirements import has_table, text_of
 from .. import own_settings
 from ..on_worker._ciro_run.plan import SHELL_SUFFIXES, Pixi
 from . import builds

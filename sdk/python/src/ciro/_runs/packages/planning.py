@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import cache, gpus
-from ..._functions.packages.indexes import Uv, UvFailed, complaint_about_lock
-from ..._functions.packages.locks import Lock, Target
-from ..._functions.packages.requirements import name_in
+from ..._packages import cache, gpus, remembered
+from ..._packages.indexes import Uv, UvFailed, complaint_about_lock
+from ..._packages.locks import Lock, Target
+from ..._packages.requirements import name_in
 from ..._transport import log
-from . import builds, declared, imports, reach, remembered, site_packages, torch_builds
+from . import builds, declared, imports, reach, site_packages, torch_builds
 from .declared import FileRequirements, Own
 from .installation import CLIENT, Installation
 from .selection import Selection, Selector, refusal

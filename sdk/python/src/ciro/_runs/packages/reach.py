@@ -15,8 +15,8 @@ import urllib.error
 import urllib.parse
 import urllib.request
 
-from ..._functions.packages import locks
-from ..._functions.packages.locks import Entry, Lock
+from ..._packages import locks
+from ..._packages.locks import Entry, Lock
 
 _PUBLIC_HOSTS = ("files.pythonhosted.org", "download.pytorch.org", "download-r2.pytorch.org")
 _LOCAL = "0.0.0.0/8 10.0.0.0/8 100.64.0.0/10 127.0.0.0/8 169.254.0.0/16 172.16.0.0/12 192.168.0.0/16"

@@ -9,11 +9,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import bundle, pure
-from ..._functions.packages.indexes import Uv, UvFailed, without_credentials
-from ..._functions.packages.locks import Entry, Target
-from ..._functions.packages.requirements import Requirements, name_in
-from ..._functions.packages.resolver import Choice, Resolver, TorchWish
+from ..._packages import pure
+from ..._packages.indexes import Uv, UvFailed, advice_on, without_credentials
+from ..._packages.locks import Entry, Target
+from ..._packages.requirements import Requirements, is_plain, name_in
+from ..._packages.resolver import Choice, Resolver, TorchWish
 from . import reach
 from .imports import Used
 from .installation import Installation
@@ -57,7 +57,7 @@ class Selector:
 
     def of_file(self, wanted: Requirements) -> Selection:
         """As with pip, a package from a directory or from git satisfies a line that has its name."""
-        plain = {name_in(line): line.partition("==")[2] for line in wanted.lines if bundle.is_plain(line)}
+        plain = {name_in(line): line.partition("==")[2] for line in wanted.lines if is_plain(line)}
         known = {name: self._here.packages[name] for name in plain if name in self._here.packages}
         direct = {name for name, it in known.items() if it.url and plain[name] in ("", it.version)}
         return self._resolve(wanted, set(), direct - self._own, [])
@@ -164,5 +164,5 @@ def refusal(error: UvFailed, target: Target) -> CiroError:
     detail = f"the packages cannot be installed for Python {target.minor_python()} on Linux {target.platform}:\n{error}"
     if error.is_of_the_network():
         return CiroError("packages", detail, "Check that this machine reaches the package index, and try again.")
-    hint = bundle.advice_on(str(error), "--image IMAGE --no-packages")
+    hint = advice_on(str(error), "--image IMAGE --no-packages")
     return CiroError("packages", detail, f"{hint} -r FILE names another file of requirements.")

@@ -10,8 +10,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ..._functions.packages import bundle, cache, gpus, packed, pure
-from ..._functions.packages.locks import Target
+from ..._packages import cache, gpus, packed, portable, pure
+from ..._packages.installed import PYTHON_VERSION
+from ..._packages.locks import Target
 from ..._transport import log
 from .declared import Own
 from .installation import Installation
@@ -46,7 +47,7 @@ def prepare(
 
     def key(names: set[str], *more: object) -> str:
         releases = {name: choice.built.get(name) or choice.lock[name] for name in names}
-        return cache.key(_FORMAT, target.platform, target.minor_python(), bundle.VERSION, releases, *more)
+        return cache.key(_FORMAT, target.platform, target.minor_python(), PYTHON_VERSION, releases, *more)
 
     def install(names: set[str], tree: Path) -> None:
         if names:
@@ -56,7 +57,7 @@ def prepare(
         install(others, tree)
         for name in selection.copied:
             pure.copy(here.distributions()[name], name, here.files_of(name), tree)
-        bundle.make_portable(tree)
+        portable.make_portable(tree)
         for name, it in own.items():
             metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {it.version}\n"
             pure.write_metadata(name, it.version, metadata, it.entry_points, tree)
@@ -65,7 +66,7 @@ def prepare(
 
     def fill_torch(tree: Path) -> None:
         install(of_torch, tree)
-        bundle.make_portable(tree)
+        portable.make_portable(tree)
 
     parts = [_cached(key(of_torch), _TORCH_NAME, fill_torch)] if of_torch else []
     copies = {name: stamp_of(here.files_of(name)) for name in selection.copied}
@@ -96,7 +97,7 @@ def _pack(tree: Path, top: str, to: Path) -> Part:
     files = list(tree.rglob("*"))
     if len(files) > _QUIET_FILES_MAX:
         log.warning("compiling and packing their %d files", len(files))
-    bundle.compile_modules(tree, top)
+    portable.compile_modules(tree, top)
     programs = {it.name: it.read_bytes() for it in tree.glob("bin/*") if it.is_file()} if top == _TORCH_NAME else {}
     scripts = {name: it.decode("latin-1") for name, it in programs.items() if it.startswith(b"#!")}
     torch = gpus.torch_in(tree)

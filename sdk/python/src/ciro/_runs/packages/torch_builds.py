@@ -5,10 +5,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from ..._errors import CiroError
-from ..._functions.packages import gpus, locks
-from ..._functions.packages.gpus import Torch
-from ..._functions.packages.locks import Lock
-from ..._functions.packages.resolver import TorchWish
+from ..._packages import gpus, locks
+from ..._packages.gpus import Torch
+from ..._packages.locks import Lock
+from ..._packages.resolver import TorchWish
 
 _RUNTIME = re.compile(r"nvidia-cuda-runtime(-cu\d+)?")
 # Builds before CUDA 12.8 have no kernels for a GPU whose compute capability is 10 or more.

@@ -3,10 +3,11 @@
 import contextlib
 from collections.abc import Collection
 
-from ..._errors import CiroError
-from ..capture.captured import Captured
-from ..options import FunctionOptions, packages_of
-from . import bundle, gpus, installed
+from .._errors import CiroError
+from .._packages import installed
+from . import bundle
+from .capture.captured import Captured
+from .options import FunctionOptions, needs_gpu, packages_of
 
 
 def for_calls(captured: Captured, options: FunctionOptions, used: Collection[str], machine: str) -> bundle.Packages:
@@ -14,18 +15,18 @@ def for_calls(captured: Captured, options: FunctionOptions, used: Collection[str
 
     A library may import those late. Packages that values need are added to named ones, such as pyarrow for a DataFrame.
     """
-    wanted, needs_gpu = packages_of(options), gpus.needs_gpu(options)
+    wanted, has_gpu = packages_of(options), needs_gpu(options)
     if not wanted and not options.keys() & {"image", "packages"}:
         names = set(installed.providers(used).values())
         wanted = [*sorted(names)]
         # An optional one may have no wheel.
         with contextlib.suppress(CiroError):
             if extras := installed.imported_extras(names) - names:
-                return bundle.prepare(sorted(names | extras), machine, needs_gpu)
-    prepared = bundle.prepare(wanted, machine, needs_gpu)
+                return bundle.prepare(sorted(names | extras), machine, has_gpu)
+    prepared = bundle.prepare(wanted, machine, has_gpu)
     of_values = captured.modules_of_values & captured.modules
     if wanted and "image" not in options and (needed := lacking(of_values, prepared)):
-        return bundle.prepare([*wanted, *sorted(set(needed.values()))], machine, needs_gpu)
+        return bundle.prepare([*wanted, *sorted(set(needed.values()))], machine, has_gpu)
     return prepared
 
 

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from packaging.version import VERSION_PATTERN
 
-from ..._transport import log
+from .._transport import log
 from . import cache, installed, locks
 from .builder import Builder, failure_in
 from .indexes import Uv, UvFailed

@@ -1,4 +1,4 @@
-"""Reads what a function's `packages` and `requirements` ask for.
+"""Reads what a function's `packages` and `requirements`, or the files of a run, ask for.
 
 uv reads projects and their locks. The lines of a requirements.txt pass through here, because uv refuses some that pip
 takes, and because its install from a lock needs their hashes and their indexes.
@@ -16,9 +16,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ..._errors import CiroError
-from ..._transport import log
-from ..._uploads import digest_of
+from .._errors import CiroError
+from .._transport import log
+from .._uploads import digest_of
 from . import installed
 from .indexes import stamp_of
 
@@ -185,6 +185,11 @@ class Requirements:
 
 def name_in(requirement: str) -> str:
     return installed.normalized(re.split(r"[^\w.-]", requirement)[0])
+
+
+def is_plain(line: str) -> bool:
+    """Whether a requirement says no more than a name and a version."""
+    return bool(re.fullmatch(r"\w[\w.-]*(\[.*\])?(==[\w.+!]+)?", line))
 
 
 def document_of(path: Path) -> dict[str, Any]:

@@ -1,16 +1,15 @@
-"""Makes sure that a function with a GPU gets a PyTorch that can use it, and a worker that fits that PyTorch."""
+"""Makes sure that a job with a GPU gets a PyTorch that can use it, and a worker that fits that PyTorch."""
 
 import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, TypedDict
 
-from ..._errors import CiroError
-from ..options import FunctionOptions
+from .._errors import CiroError
 
 
 class Torch(TypedDict):
-    """The PyTorch among a function's packages."""
+    """The PyTorch among a job's packages."""
 
     version: str
     # Such as "12.8"; empty for a build without CUDA.
@@ -55,12 +54,6 @@ def torch_in(tree: Path) -> Torch | None:
         re.findall(r"""^(__version__|cuda)\b[^=\n]*=\s*['"]([^'"]+)""", path.read_text("utf-8"), re.MULTILINE)
     )
     return {"version": values.get("__version__", ""), "cuda": values.get("cuda", "")}
-
-
-def needs_gpu(options: FunctionOptions) -> bool:
-    resources, needs = options.get("resources") or {}, options.get("requirements")
-    has_memory = isinstance(needs, dict) and bool(needs.get("min_gpu_memory_gb"))
-    return has_memory or any(map(resources.get, ["gpus", "gpu_model", "min_cuda", "min_compute_capability"]))
 
 
 def check_build(torch: Torch | None, is_pinned: bool, subject: str = "function", hint: str = _CPU_BUILD) -> list[str]:

@@ -3,7 +3,7 @@
 import json
 from typing import Any
 
-from ..._functions.packages import cache
+from . import cache
 
 
 def load(name: str) -> Any:

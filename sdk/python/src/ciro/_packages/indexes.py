@@ -18,7 +18,7 @@ from pathlib import Path
 
 from uv import find_uv_bin
 
-from ..._transport import log
+from .._transport import log
 
 _UV_VARIABLES = (
     "UV_INDEX",
@@ -103,6 +103,20 @@ def complaint_about_lock(directory: Path) -> str:
     """Empty if the project's uv.lock is up to date. uv gets only the user's settings, as in the user's shell."""
     asked = subprocess.run([find_uv_bin(), "lock", "--check"], cwd=directory, capture_output=True, encoding="utf-8")
     return without_credentials(asked.stderr.strip()) if asked.returncode else ""
+
+
+def advice_on(message: str, image_option: str) -> str:
+    if "index-strategy" in message:
+        return (
+            "A package comes from the first index that has its name. Name the URL of the wheel that you need in place "
+            "of its index. If you trust all indexes equally, set the variable UV_INDEX_STRATEGY=unsafe-best-match."
+        )
+    if re.search("wheel|[Bb]uild|source distribution", message):
+        return (
+            "A compiled package needs a wheel. Name a version that has one, or the path of a wheel that you have built "
+            f"on Linux with `pip wheel`, or install the package in an image of your own and pass {image_option}."
+        )
+    return f"Correct that requirement, or install the packages in an image of your own and pass {image_option}."
 
 
 def without_credentials(text: str) -> str:

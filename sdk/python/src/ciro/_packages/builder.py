@@ -13,8 +13,8 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from ..._transport import log
-from ..._uploads import digest_of
+from .._transport import log
+from .._uploads import digest_of
 from . import cache, installed, locks, pure
 from .indexes import Uv, UvFailed, without_credentials
 from .installed import Installed

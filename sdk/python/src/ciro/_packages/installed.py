@@ -1,4 +1,4 @@
-"""The distributions that are installed on the client."""
+"""The Python and the distributions that are installed on the client."""
 
 import functools
 import importlib.metadata
@@ -12,6 +12,8 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+FULL_PYTHON_VERSION = f"{PYTHON_VERSION}.{sys.version_info.micro}"
 # These extras have the tools of a package's authors, or repeat the others.
 _NOT_FOR_USERS = "test|dev|doc|bench|example|lint|build|maint|typ|all$"
 

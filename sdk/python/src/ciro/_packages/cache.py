@@ -17,7 +17,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from ..._uploads import digest_of
+from .._uploads import digest_of
 
 # Three versions of PyTorch. On a small disk it is a part of that disk.
 _BYTES_MAX, _PART_OF_DISK = 20 << 30, 0.1

@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import IO, Any
 
-from ..._tree import Tree
-from ..._uploads import digest_of
+from .._tree import Tree
+from .._uploads import digest_of
 from . import cache
 
 

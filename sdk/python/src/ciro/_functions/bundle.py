@@ -5,12 +5,9 @@ cloudpickle. It has no trace of the client: no path, no time, and no URL of an i
 """
 
 import functools
-import importlib.metadata
 import json
 import os
-import re
 import shutil
-import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -18,21 +15,19 @@ from typing import Any, NamedTuple
 
 import cloudpickle
 
-from ..._errors import CiroError
-from ..._transport import log
-from . import cache, gpus, installed, packed
-from .indexes import Uv, UvFailed
-from .locks import Entry, Target
-from .requirements import Requirements
-from .resolver import Choice, Resolver
+from .._errors import CiroError
+from .._packages import cache, gpus, installed, packed
+from .._packages.indexes import Uv, UvFailed, advice_on
+from .._packages.installed import FULL_PYTHON_VERSION, PYTHON_VERSION
+from .._packages.locks import Entry, Target
+from .._packages.portable import compile_modules, make_portable
+from .._packages.requirements import Requirements
+from .._packages.resolver import Choice, Resolver
+from .._transport import log
 
 NAME = ".ciro-packages"
-VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
-FULL_VERSION = f"{VERSION}.{sys.version_info.micro}"
 _CACHE_FORMAT = 4
-_ON_WORKER = Path(__file__).parents[1] / "on_worker"
-# The start of a script that names the client's Python. A long path needs the second form.
-_SHEBANG = re.compile(rb"\A(#!.*python.*\n|#!/bin/sh\n'''exec' .*\n' '''\n)")
+_ON_WORKER = Path(__file__).with_name("on_worker")
 
 
 class Packages(NamedTuple):
@@ -52,7 +47,7 @@ def prepare(packages: Sequence[str | os.PathLike[str]], platform: str, needs_gpu
     except UvFailed as error:
         raise CiroError(
             "packages",
-            f"the packages cannot be installed for Python {VERSION} on Linux {platform}:\n{error}",
+            f"the packages cannot be installed for Python {PYTHON_VERSION} on Linux {platform}:\n{error}",
             advice_on(str(error), "image="),
         ) from None
     items, modules, torch = json.loads((home / "items.json").read_text())
@@ -65,31 +60,19 @@ def find_cached(sha256: str) -> Path | None:
     return next(cache.directory().glob(f"*/{sha256}"), None) if sha256.isalnum() else None
 
 
-def advice_on(message: str, image_option: str) -> str:
-    if "index-strategy" in message:
-        return (
-            "A package comes from the first index that has its name. Name the URL of the wheel that you need in place "
-            "of its index. If you trust all indexes equally, set the variable UV_INDEX_STRATEGY=unsafe-best-match."
-        )
-    if re.search("wheel|[Bb]uild|source distribution", message):
-        return (
-            "A compiled package needs a wheel. Name a version that has one, or the path of a wheel that you have built "
-            f"on Linux with `pip wheel`, or install the package in an image of your own and pass {image_option}."
-        )
-    return f"Correct that requirement, or install the packages in an image of your own and pass {image_option}."
-
-
 def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Path, bool]:
     """The cache has two steps, so that a new package on the client does not install the same versions again.
 
     Returns the directory, and whether PyTorch's variant is pinned.
     """
-    target = Target(platform, FULL_VERSION, needs_gpu, sys.executable)
+    target = Target(platform, FULL_PYTHON_VERSION, needs_gpu, sys.executable)
     uv = Uv(wanted.directory()) if wanted else None
     choice = _chosen(wanted, uv, target) if uv else Choice({}, False, {}, [])
     # The modules of an editable package are sent as the project's own.
     lock = {name: entry for name, entry in choice.lock.items() if not _is_editable(entry)}
-    name = cache.key(lock, choice.built, platform, VERSION, _CACHE_FORMAT, cloudpickle.__version__, _runner_digest())
+    name = cache.key(
+        lock, choice.built, platform, PYTHON_VERSION, _CACHE_FORMAT, cloudpickle.__version__, _runner_digest()
+    )
     if not cache.has(name):
         with cache.draft() as draft:
             if uv and lock:
@@ -125,11 +108,6 @@ def _is_editable(entry: Entry) -> bool:
     return bool(entry.get("directory", {}).get("editable"))
 
 
-def is_plain(line: str) -> bool:
-    """Whether a requirement says no more than a name and a version."""
-    return bool(re.fullmatch(r"\w[\w.-]*(\[.*\])?(==[\w.+!]+)?", line))
-
-
 @functools.cache
 def _runner_digest() -> str:
     return cache.key(*(path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))))
@@ -145,41 +123,3 @@ def _complete(tree: Path) -> None:
     # A real package of that name wins over this module.
     (tree / "stand_in.py").rename(tree / "ciro.py")
     compile_modules(tree, NAME)
-
-
-def make_portable(tree: Path) -> None:
-    _replace_launchers(tree)
-    _remove_traces(tree)
-
-
-def compile_modules(tree: Path, top: str) -> None:
-    """An archive has no times. Some packages have files that do not compile, which is no error."""
-    options = ["-qq", "-j0", "--invalidation-mode=unchecked-hash", "-d", top, str(tree)]
-    env = {**os.environ, "PYTHONPYCACHEPREFIX": ""}
-    done = subprocess.run([sys.executable, "-m", "compileall", *options], env=env, capture_output=True)
-    # After Ctrl-C, the cache would keep modules that every job has to compile again.
-    if done.returncode not in (0, 1) or re.search(b"KeyboardInterrupt|BrokenProcessPool", done.stderr):
-        raise CiroError("packages", "the compilation of the packages was interrupted", "Try again.")
-
-
-def _replace_launchers(tree: Path) -> None:
-    """On Windows, uv makes a program of Windows for each entry point."""
-    for info in tree.glob("*.dist-info"):
-        for point in importlib.metadata.PathDistribution(info).entry_points:
-            if point.group in ("console_scripts", "gui_scripts") and (tree / f"bin/{point.name}.exe").exists():
-                (tree / f"bin/{point.name}.exe").unlink()
-                script = (
-                    f"#!/usr/bin/env python3\nimport sys\nimport {point.module} as own\nsys.exit(own.{point.attr}())\n"
-                )
-                (tree / "bin" / point.name).write_bytes(script.encode())
-
-
-def _remove_traces(tree: Path) -> None:
-    for script in filter(Path.is_file, tree.glob("bin/*")):
-        if start := _SHEBANG.match(content := script.read_bytes()):
-            script.write_bytes(b"#!/usr/bin/env python3\n" + content[start.end() :])
-    for path in [*tree.glob("*.dist-info/direct_url.json"), *tree.glob("*.dist-info/uv_*.json")]:
-        path.unlink()
-    for record in tree.glob("*.dist-info/RECORD"):
-        text = re.sub(rb"(?m)^.*\.dist-info/(direct_url|uv_\w+)\.json,.*\n", b"", record.read_bytes())
-        record.write_bytes(re.sub(rb"(?m)^((?:\.\./)*bin/[^,]*),.*", rb"\1,,", text))

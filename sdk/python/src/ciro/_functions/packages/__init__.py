@@ -1,1 +1,0 @@
-"""The packages of a function: which are wanted, their versions, and their files for the workers."""
