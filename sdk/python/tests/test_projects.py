@@ -88,6 +88,10 @@ def test_pins_come_first_and_then_the_versions_of_the_client(server, caplog):
     for missing in ["other.txt", "uv.lock", "Pipfile"]:
         with pytest.raises(CiroError, match="no packages can be read"):
             sent(missing)
+    for encoding in ["cp1252", "utf-16-le"]:
+        Path("base.txt").write_text("base==1 # für alte Daten\n", encoding)
+        with pytest.raises(CiroError, match=r"base\.txt is not UTF-8"):
+            sent("requirements.txt")
     assert {path.split("/")[2] for path in server.asked} == {"app", "base"}
 
 

@@ -4,13 +4,12 @@ A line that matches nothing sends a file in silence. So each line also gives a p
 a path for which such a pattern would decide is refused.
 """
 
-import codecs
 import os
 import re
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from . import _ignore
+from . import _ignore, _text
 from ._errors import CiroError
 from ._ignore import Pattern, Slip
 
@@ -21,8 +20,8 @@ _BLANKS = " \t\xa0\u200b\u202f\u3000\ufeff"
 _QUOTES = "\"'`\u2018\u2019\u201c\u201d"
 _COMMENT = re.compile(f"(?:^|[{_BLANKS}])#.*")
 _BRACES = re.compile(r"(.*)\{(.*,.*)\}(.*)")
-# NUL, or what a line feed becomes if UTF-8 was appended to UTF-16.
-_DAMAGED = {"utf-8-sig": re.compile("\0"), "utf-16": re.compile("[\0\u0a00-\u0aff]")}
+# A line feed becomes one of these if UTF-8 was appended to UTF-16.
+_APPENDED = re.compile("[\u0a00-\u0aff]")
 
 
 def patterns_in(directory: Path) -> list[Pattern]:
@@ -44,14 +43,11 @@ def parse_exclude(exclude: Sequence[str], root: Path) -> list[Pattern]:
 
 def _text_of(path: Path) -> str:
     try:
-        content = path.read_bytes()
+        text = _text.read(path, "ignore_file")
     except OSError as error:
         raise CiroError("ignore_file", f"cannot read {path}: {error.strerror}", "Repair or remove it.") from None
-    # PowerShell writes UTF-16.
-    encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    text = content.decode(encoding, "replace")
-    if "\ufffd" in text or _DAMAGED[encoding].search(text):
-        raise CiroError("ignore_file", f"{path} is not UTF-8, or mixes encodings", "Save it as UTF-8.")
+    if _APPENDED.search(text) and _text.is_utf16(path.read_bytes()):
+        raise CiroError("ignore_file", f"{path} mixes encodings", "Save it as UTF-8.")
     # In the form that the names of files have, also in a locale without UTF-8.
     return os.fsdecode(text.encode())
 

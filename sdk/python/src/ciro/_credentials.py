@@ -3,10 +3,11 @@
 A finding stops an upload, so the patterns take only what is hardly anything else. Placeholders such as `${TOKEN}` pass.
 """
 
-import codecs
 import functools
 import os
 import re
+
+from . import _text
 
 # Patterns of `.gitignore`. No worker writes the first ones either.
 NAMES = (
@@ -57,12 +58,9 @@ def text_of(path: str | os.PathLike[str], size: int) -> bytes:
         return b""
     with open(path, "rb", buffering=0) as file:
         head = file.read(_HEAD_BYTES)
-        # PowerShell writes UTF-16.
-        if head.startswith(codecs.BOM_UTF16_LE):
-            return (head + file.read()).decode("utf-16", "replace").encode()
-        if b"\0" in head:
+        if b"\0" in head and not _text.is_utf16(head):
             return b""
-        return head + file.read() if size > _HEAD_BYTES else head
+        return _text.as_utf8(head + file.read() if size > _HEAD_BYTES else head)
 
 
 def are_in_file(path: str | os.PathLike[str]) -> bool:

@@ -1,12 +1,12 @@
 """Patterns in the form of `.gitignore`. The command line has the same rules in `src/cli/uploads/ignore.rs`."""
 
-import codecs
 import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from . import _text
 from ._errors import CiroError
 
 # A set such as [!a-c], an escaped byte, or any other byte.
@@ -70,9 +70,7 @@ class Pattern(NamedTuple):
 
 def parse(text: bytes, base: Path) -> list[Pattern]:
     """The patterns of a file that applies below `base`."""
-    if text.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        text = text.decode("utf-16", "replace").encode()
-    trimmed = (re.sub(rb"(?<!\\) +$", b"", line) for line in text.removeprefix(codecs.BOM_UTF8).splitlines())
+    trimmed = (re.sub(rb"(?<!\\) +$", b"", line) for line in _text.as_utf8(text).splitlines())
     return [pattern_of(line, base) for line in trimmed if line and not line.startswith(b"#")]
 
 

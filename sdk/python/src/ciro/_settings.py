@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from . import _text
 from ._errors import CiroError
 from ._identity import NodeCertificate
 from ._login import Invitation, Login, has_invitation, invitation_in, stored_login
@@ -31,7 +32,7 @@ class Node:
     def renew_token(self) -> None:
         """Reads the token's file again, which may have a rotated token."""
         if self.token_file and self.token_file.is_file():
-            self.token = checked_token(self.token_file.read_text(encoding="utf-8-sig"))
+            self.token = checked_token(_text.read(self.token_file, "invalid_token"))
 
 
 @dataclass
@@ -75,7 +76,7 @@ def _given_token(token: str | None) -> tuple[str | None, Path | None]:
         if has_invitation(path):
             raise CiroError("invalid_token", "CIRO_TOKEN_FILE has an invitation", "Pass it to Client().")
         token_file = Path(path)
-        token = token_file.read_text(encoding="utf-8-sig")
+        token = _text.read(token_file, "invalid_token")
     token = token or os.environ.get("CIRO_TOKEN", "").strip()
     return checked_token(token) if token else None, token_file
 

@@ -7,13 +7,13 @@ Invariants
 """
 
 import argparse
-import codecs
 import contextlib
 import getpass
 import os
 import sys
 from typing import Any
 
+from .. import _text
 from .._errors import ApiError, CiroError
 from .._login import (
     Invitation,
@@ -147,7 +147,7 @@ def _ask(prompt: str) -> str:
 
 
 def _read(file: str) -> str:
-    """The line itself is ASCII, so the text around it may have any encoding. PowerShell writes UTF-16."""
+    """The line itself is ASCII, so the text around it may have any encoding."""
     if has_invitation(file):
         raise CiroError("usage", "--invitation-file has the invitation itself", "Run `ciro login LINE`.")
     try:
@@ -155,5 +155,4 @@ def _read(file: str) -> str:
             content = source.read(_TEXT_BYTES_MAX)
     except OSError as error:
         raise CiroError("invalid_invitation", f"cannot read the invitation from {file}: {error.strerror}") from None
-    is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_utf16 else "utf-8-sig", errors="replace")
+    return _text.decode(content)

@@ -6,8 +6,6 @@ takes, and because its install from a lock needs their hashes and their indexes.
 Invariant: the name of a file is never asked of an index, nor is that of the project or of this package.
 """
 
-import codecs
-import io
 import os
 import re
 import sys
@@ -16,6 +14,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from .. import _text
 from .._errors import CiroError
 from .._transport import log
 from .._uploads import digest_of
@@ -130,7 +129,7 @@ class Requirements:
             self.stamp.append(stamp_of(base / value))
             self.lines.append(f"-f {(base / value).absolute().as_uri()}")
         elif option in ("-c", "--constraint"):
-            self.stamp.append(text_of(base / value))
+            self.stamp.append(_text.searchable(base / value))
             self.lines.append(f"-c {(base / value).absolute()}")
         elif option in ("-r", "--requirement"):
             self._add_file(base / value)
@@ -154,12 +153,12 @@ class Requirements:
         elif path.name == "pyproject.toml":
             self._add_project(path, extras)
         else:
-            for number, line in _logical_lines(text_of(path)):
+            for number, line in _logical_lines(_text.read(path, "packages")):
                 self._add_line(line, path.parent, f"{path}, line {number}")
 
     def _add_lock(self, directory: Path, workspace: Path, extras: str) -> None:
         project = directory / "pyproject.toml"
-        self.stamp.append(text_of(project) if project.is_file() else "")
+        self.stamp.append(_text.searchable(project) if project.is_file() else "")
         members = [] if has_table(project, "project") else ["--all-packages"]
         chosen = [f"--extra={name}" for name in re.findall(r"[\w.-]+", extras)]
         self.locked.append(Locked(directory, [*members, *chosen, *self._groups()]))
@@ -174,7 +173,7 @@ class Requirements:
         if not has_table(path, "project") and path.with_name("uv.lock").is_file():
             return self._add_file(path.with_name("uv.lock"))
         if not has_table(path, "project") or re.search(
-            r"""(?m)^dynamic\s*=\s*\[[^]]*["']dependencies""", text_of(path)
+            r"""(?m)^dynamic\s*=\s*\[[^]]*["']dependencies""", _text.searchable(path)
         ):
             hint = f"{_FREEZE} or `poetry export`."
             raise CiroError("packages", f"{path} does not list its dependencies under [project]", hint)
@@ -195,14 +194,14 @@ def is_plain(line: str) -> bool:
 def document_of(path: Path) -> dict[str, Any]:
     """Empty if the file is missing, or no TOML. uv says what is wrong with it."""
     try:
-        return dict(tomllib.loads(text_of(path)))
+        return dict(tomllib.loads(_text.searchable(path)))
     except (FileNotFoundError, tomllib.TOMLDecodeError):
         return {}
 
 
 def _lacks_dependencies(lock: Path, project: Path) -> bool:
     """Whether the project has got one since it was locked."""
-    text = text_of(lock)
+    text = _text.searchable(lock)
     lines = document_of(project).get("project", {}).get("dependencies", [])
     return any(f'name = "{name_in(line)}"' not in text for line in lines)
 
@@ -225,7 +224,7 @@ def _has_setup(directory: Path) -> bool:
 
 
 def has_table(path: Path, name: str) -> bool:
-    return not path.is_file() or bool(re.search(rf"(?m)^\s*\[{name}[].]", text_of(path)))
+    return not path.is_file() or bool(re.search(rf"(?m)^\s*\[{name}[].]", _text.searchable(path)))
 
 
 def _as_pip_reads(line: str, origin: str) -> str:
@@ -246,17 +245,10 @@ def _is_foreign(path: Path) -> bool:
     )
 
 
-def text_of(path: Path) -> str:
-    """PowerShell writes UTF-16."""
-    content = path.read_bytes()
-    encoding = "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    return io.TextIOWrapper(io.BytesIO(content), encoding, "replace").read()
-
-
 def _logical_lines(text: str) -> Iterator[tuple[int, str]]:
     """Each with the number of its first line."""
     number = 1
-    for whole in re.split(r"(?<!\\)\n", text.replace("\r\n", "\n")):
+    for whole in re.split(r"(?<!\\)\n", re.sub(r"\r\n?", "\n", text)):
         if line := re.sub(r"(^|\s)#.*", "", whole.replace("\\\n", " ")).strip():
             yield number, line
         number += whole.count("\n") + 1

@@ -7,7 +7,6 @@ Invariants
 * Adding one keeps the rest of the text as the user has written it.
 """
 
-import codecs
 import json
 import os
 import re
@@ -16,6 +15,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from .. import _text
 from .._errors import CiroError
 from .._login import login_path
 
@@ -33,14 +33,7 @@ def path_of(root: Path) -> Path:
 
 def text_of(path: Path) -> str:
     """Empty if there is no such file."""
-    content = path.read_bytes() if os.path.lexists(path) else b""
-    try:
-        # PowerShell writes UTF-16.
-        return content.decode(
-            "utf-16" if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-        )
-    except UnicodeDecodeError:
-        raise CiroError("settings", f"{path} is not UTF-8", "Save it as UTF-8.") from None
+    return _text.read(path, "settings") if os.path.lexists(path) else ""
 
 
 def parse(text: str, path: Path) -> dict[str, Any]:

@@ -4,9 +4,9 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 
+from ... import _text
 from ..._errors import CiroError
 from ..._packages import cache
-from ..._packages.requirements import text_of
 from ..on_worker._ciro_run.plan import Build
 from .installation import Installation
 
@@ -25,14 +25,15 @@ _COMPILED = ".c .cc .cpp .cxx .cu .cuh .h .hh .hpp .inc .inl .i .pyx .pxd .pxi .
 
 def is_compiled(directory: Path) -> bool:
     return any(
-        (directory / name).is_file() and sign.search(text_of(directory / name)) for name, sign in _COMPILES.items()
+        (directory / name).is_file() and sign.search(_text.searchable(directory / name))
+        for name, sign in _COMPILES.items()
     )
 
 
 def is_needed(directory: Path, workers_build: bool) -> bool:
     """Only an installation gives a package its scripts, or another name than its directory has."""
     manifests = (directory / name for name in ("setup.py", "pyproject.toml"))
-    text = "\n".join(text_of(path) for path in manifests if workers_build and path.is_file())
+    text = "\n".join(_text.searchable(path) for path in manifests if workers_build and path.is_file())
     return bool(_RENAMES.search(text) or _HAS_SCRIPTS.search(text)) or is_compiled(directory)
 
 
@@ -55,7 +56,7 @@ def stamp_of(directory: Path, sources: Sequence[Path], is_editable: bool) -> str
         named = _named_by_build(files)
         files = [path for path in files if path.suffix not in _NOT_BUILT or named(path)]
     elif is_editable:
-        listed = "\n".join(text_of(path) for path in files if path.name in _MANIFESTS)
+        listed = "\n".join(_text.searchable(path) for path in files if path.name in _MANIFESTS)
         files = [path for path in files if path.name in _MANIFESTS or path.name in listed]
     if is_compiled(directory):
         files += [path for path in sources if path.suffix in _COMPILED or path.name in _OF_BUILD_TOOLS]
@@ -65,7 +66,7 @@ def stamp_of(directory: Path, sources: Sequence[Path], is_editable: bool) -> str
 
 def _named_by_build(files: Sequence[Path]) -> Callable[[Path], bool]:
     """A build may run a script, or compile modules that a pattern names."""
-    text = "\n".join(text_of(path) for path in files if path.name in (*_MANIFESTS, *_OF_BUILD_TOOLS))
+    text = "\n".join(_text.searchable(path) for path in files if path.name in (*_MANIFESTS, *_OF_BUILD_TOOLS))
     words = {"setup", *re.findall(r"\w+", text)}
     return lambda path: path.stem in words or f"*{path.suffix}" in text
 

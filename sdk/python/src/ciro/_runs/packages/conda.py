@@ -14,10 +14,9 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from ... import _credentials
+from ... import _credentials, _text
 from ..._errors import CiroError
 from ..._packages import cache, installed, remembered
-from ..._packages.requirements import text_of
 from ..on_worker._ciro_run.plan import Conda
 from . import builds, reach
 from .home import Home
@@ -63,7 +62,7 @@ class Active(NamedTuple):
 
 def read(path: Path) -> File:
     try:
-        document = yaml.load(text_of(path), yaml.BaseLoader) or {}
+        document = yaml.load(_text.read(path, "packages"), yaml.BaseLoader) or {}
         items = document.get("dependencies") or []
         specs = {_name_in(it): it for it in items if isinstance(it, str)}
         of_pip = [line.strip() for it in items if isinstance(it, dict) for line in it["pip"]]
@@ -175,7 +174,9 @@ def _local_paths(lines: list[str], base: Path, directory: Path, seen: set[Path])
             seen.add(path)
             found.append((path, is_editable))
             if is_list and path.is_file():
-                found += _local_paths([it.strip() for it in text_of(path).splitlines()], base, path.parent, seen)
+                found += _local_paths(
+                    [it.strip() for it in _text.searchable(path).splitlines()], base, path.parent, seen
+                )
     return found
 
 
@@ -183,7 +184,7 @@ def _asked_for(home: Home) -> set[str]:
     """conda, mamba and micromamba all note each request in this file."""
     history = Path(home.prefix, "conda-meta/history")
     names: set[str] = set()
-    for action, listed in _REQUEST.findall(text_of(history) if history.is_file() else ""):
+    for action, listed in _REQUEST.findall(_text.searchable(history) if history.is_file() else ""):
         requested = set(map(_name_in, ast.literal_eval(listed)))
         names = names - requested if action in ("remove", "uninstall") else names | requested
     return names

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from ... import _text
 from ..._errors import CiroError
 from ..._packages import cache, installed
-from ..._packages.requirements import Requirements, document_of, has_table, name_in, text_of
+from ..._packages.requirements import Requirements, document_of, has_table, name_in
 from ..uv_run import UvRun
 from .installation import Installation
 
@@ -66,7 +67,7 @@ class FileRequirements(Requirements):
         if path.is_dir() and _declares_package(path):
             self._add_package(path, extras)
         elif _is_script_with_list(path):
-            self.stamp.append(text_of(path).partition(_SCRIPT_MARK)[2].partition("# ///")[0])
+            self.stamp.append(_text.searchable(path).partition(_SCRIPT_MARK)[2].partition("# ///")[0])
             self.projects.append(path)
         else:
             super()._add_file(path, extras)
@@ -87,7 +88,7 @@ class FileRequirements(Requirements):
         """A member of a workspace has its versions from the lock above it."""
         above = (it for it in directories(self._root, path.parent)[1:] if (it / "uv.lock").is_file())
         workspace = next(above, None)
-        lock = text_of(workspace / "uv.lock") if workspace else ""
+        lock = _text.searchable(workspace / "uv.lock") if workspace else ""
         member = path.parent.relative_to(workspace).as_posix() if workspace else ""
         if (
             not workspace
@@ -161,7 +162,7 @@ def with_packages_in(
 
 
 def _is_script_with_list(path: Path) -> bool:
-    return path.suffix == ".py" and path.is_file() and f"\n{_SCRIPT_MARK}\n" in f"\n{text_of(path)}"
+    return path.suffix == ".py" and path.is_file() and f"\n{_SCRIPT_MARK}\n" in f"\n{_text.searchable(path)}"
 
 
 def _has_files(root: Path, directory: Path, files: set[str]) -> bool:
@@ -173,7 +174,7 @@ def _has_files(root: Path, directory: Path, files: set[str]) -> bool:
 
 
 def _lists_dependencies(path: Path) -> bool:
-    table = re.search(r"(?ms)^\s*\[project\](.*?)(?=^\[|\Z)", text_of(path)) if path.is_file() else None
+    table = re.search(r"(?ms)^\s*\[project\](.*?)(?=^\[|\Z)", _text.searchable(path)) if path.is_file() else None
     return bool(table and re.search(r"(?m)^\s*dependencies\s*=", table[1]))
 
 

@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from ... import _text
 from ..._packages import cache, remembered
 
 CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
@@ -65,7 +66,7 @@ class Reader:
             return Mentions(*self._known[file][1])
         is_settled = time.time_ns() - about.st_mtime_ns > _SETTLED_NS
         is_read = about.st_size <= _BYTES_MAX or file.endswith((".py", ".ipynb"))
-        mentions = _in_file(file, Path(path).read_text("utf-8-sig", "replace") if is_read else "")
+        mentions = _in_file(file, _text.searchable(Path(path)) if is_read else "")
         if is_settled:
             self._known[file] = stamp, mentions
             self._has_changed = True

@@ -6,9 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+from ... import _text
 from ..._errors import CiroError
 from ..._packages import cache
-from ..._packages.requirements import has_table, text_of
+from ..._packages.requirements import has_table
 from .. import own_settings
 from ..on_worker._ciro_run.plan import SHELL_SUFFIXES, Pixi
 from . import builds
@@ -34,21 +35,21 @@ def recipe_of(
     manifest: Path, root: Path, command: Sequence[str], sources: Sequence[Path], used: Iterable[Path], platform: str
 ) -> Pixi:
     """It has each environment that the command, the `used` files or a task starts."""
-    document = own_settings.parse(text_of(manifest), manifest)
+    document = own_settings.parse(_text.read(manifest, "packages"), manifest)
     tables = document if manifest.name == "pixi.toml" else document["tool"]["pixi"]
     _check_platform(manifest, tables, _PLATFORMS.get(platform, f"linux-{platform}"))
     present = [path for path in (manifest, manifest.with_name("pixi.lock")) if path.is_file()]
     if unsent := [os.path.relpath(path) for path in present if path not in sources]:
         detail = f"{unsent[0]} is not sent, so the run would not get the versions that you have"
         raise CiroError("packages", detail, f"Add: --include {unsent[0]}")
-    files = [text_of(path) for path in present]
+    files = [_text.searchable(path) for path in present]
     local = [((manifest.parent / it["path"]).resolve(), bool(it.get("editable"))) for it in _from_paths(tables)]
     stamps = [builds.stamp_of(path, sources, is_editable) for path, is_editable in local]
     first = _environment_of(" ".join(command) if command[0] == "pixi" else "", tables, os.environ.get(_ACTIVE))
-    scripts = [text_of(path) for path in used if path.name.endswith(SHELL_SUFFIXES)]
-    lines = _RUN.findall("\n".join([" ".join(command), text_of(manifest), *scripts]))
+    scripts = [_text.searchable(path) for path in used if path.name.endswith(SHELL_SUFFIXES)]
+    lines = _RUN.findall("\n".join([" ".join(command), _text.searchable(manifest), *scripts]))
     in_scripts = [_environment_of(line, tables, None) for line in lines]
-    of_tasks = re.findall(r"""environment\s*=\s*["']([\w-]+)""", text_of(manifest))
+    of_tasks = re.findall(r"""environment\s*=\s*["']([\w-]+)""", _text.searchable(manifest))
     return {
         "manifest": manifest.relative_to(root).as_posix(),
         "environments": [
