@@ -11,11 +11,11 @@ import json
 import logging
 import os
 import re
-import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from . import _own_files
 from ._errors import CiroError
 from ._identity import from_base58, peer_id_of
 
@@ -53,7 +53,7 @@ def stored_login() -> Login | None:
 
 
 def replace_login(login: Login) -> None:
-    _create(login_path(), login.as_file(), replaces=True)
+    _own_files.write(login_path(), login.as_file())
 
 
 @dataclass
@@ -65,7 +65,7 @@ class Invitation:
         """The body of POST /access/login. This account's key lets it use the invitation again, and nobody else."""
         path = login_path().with_suffix(".key")
         if not path.exists():
-            _create(path, os.urandom(32))
+            _own_files.write(path, os.urandom(32), replaces=False)
         return json.dumps({"secret": self.secret.hex(), "key": self._key().hex()}).encode()
 
     def _key(self) -> bytes:
@@ -82,7 +82,7 @@ class Invitation:
 
     def keep(self, token: str) -> bool:
         """Stores the login, unless there is another one, whose token may have no other copy. False in that case."""
-        _create(login_path(), Login(self.urls, token).as_file())
+        _own_files.write(login_path(), Login(self.urls, token).as_file(), replaces=False)
         if token in login_path().read_text(errors="replace"):
             return True
         log.warning("another login is stored, so pass the invitation each time, or first remove %s", login_path())
@@ -140,18 +140,3 @@ def _urls(nodes: io.BytesIO) -> list[str]:
     if not urls:
         raise CiroError("invalid_invitation", "the invitation has no URL", "Its operator must set api.public_url.")
     return urls
-
-
-def _create(path: Path, content: bytes, *, replaces: bool = False) -> None:
-    """Writes a whole file that only this user can read."""
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    descriptor, draft = tempfile.mkstemp(dir=path.parent)
-    try:
-        with open(descriptor, "wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(descriptor)
-        with contextlib.suppress(FileExistsError):
-            (os.replace if replaces else os.link)(draft, path)
-    finally:
-        Path(draft).unlink(missing_ok=True)

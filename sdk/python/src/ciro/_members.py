@@ -8,12 +8,11 @@ import contextlib
 import hashlib
 import ipaddress
 import json
-import os
-import tempfile
 import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from . import _own_files
 from ._errors import CiroError
 from ._identity import key_of
 from ._login import Login, login_path
@@ -83,15 +82,8 @@ class Members:
         return peer_id, usable[:_URLS_MAX] or self._members.get(peer_id, [])
 
     def _write(self) -> None:
-        if not self._path:
-            return
-        descriptor, draft = tempfile.mkstemp(dir=self._path.parent)
-        try:
-            with open(descriptor, "w") as file:
-                json.dump({"login": self._login, "members": self._members, "first": self.first}, file)
-            os.replace(draft, self._path)
-        finally:
-            Path(draft).unlink(missing_ok=True)
+        if self._path:
+            _own_files.write_json(self._path, {"login": self._login, "members": self._members, "first": self.first})
 
 
 def _is_usable(url: str, peer_id: str, told_by: str) -> bool:

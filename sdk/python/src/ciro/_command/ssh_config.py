@@ -11,6 +11,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from .. import _own_files
 from .._errors import CiroError
 from .._login import login_path
 from .._runs.screen import say
@@ -57,10 +58,8 @@ def _path_for_include(path: Path) -> str:
 def _write_own() -> Path:
     path = login_path().with_name("ssh_config")
     lines = [f"  {key} {value}" for key, value in openssh.options("%n").items()]
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    _replace(
-        path, os.fsencode("\n".join(["# `ciro ssh-config` writes this file.", f"Host *{openssh.SUFFIX}", *lines, ""]))
-    )
+    text = "\n".join(["# `ciro ssh-config` writes this file.", f"Host *{openssh.SUFFIX}", *lines, ""])
+    _own_files.write(path, os.fsencode(text))
     return path
 
 
@@ -73,19 +72,9 @@ def _is_wanted(config: Path) -> bool:
 
 def _prepend(config: Path, line: str) -> None:
     """The first value of an option wins, so ours must come before the user's `Host *`."""
-    config.parent.mkdir(mode=0o700, exist_ok=True)
     old = config.read_bytes() if config.exists() else b""
-    _replace(config.resolve(), os.fsencode(line) + b"\n" + old)
-
-
-def _replace(path: Path, content: bytes) -> None:
-    """OpenSSH refuses a file that others can write."""
-    draft = path.with_name(f"{path.name}.{os.getpid()}")
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), 0o600), "wb") as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    draft.replace(path)
+    # OpenSSH refuses a file that others can write.
+    _own_files.write(config.resolve(), os.fsencode(line) + b"\n" + old)
 
 
 def _warn_of_offers(config: Path) -> None:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 
 from .._errors import CiroError
+from .._own_files import name_for
 from .._packages import cache, gpus, installed, packed
 from .._packages.indexes import Uv, UvFailed, advice_on
 from .._packages.installed import FULL_PYTHON_VERSION, PYTHON_VERSION
@@ -70,7 +71,7 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
     choice = _chosen(wanted, uv, target) if uv else Choice({}, False, {}, [])
     # The modules of an editable package are sent as the project's own.
     lock = {name: entry for name, entry in choice.lock.items() if not _is_editable(entry)}
-    name = cache.key(
+    name = name_for(
         lock, choice.built, platform, PYTHON_VERSION, _CACHE_FORMAT, cloudpickle.__version__, _runner_digest()
     )
     if not cache.has(name):
@@ -89,18 +90,15 @@ def _installed(wanted: Requirements, platform: str, needs_gpu: bool) -> tuple[Pa
 def _chosen(wanted: Requirements, uv: Uv, target: Target) -> Choice:
     here = installed.everything()
     versions = {name: [it.version, it.is_direct and it.distribution.read_text("RECORD")] for name, it in here.items()}
-    path = cache.use(cache.key(_CACHE_FORMAT, wanted.identity(), uv.stamp, target, versions))
-    choice = Choice(*json.loads(path.read_text())) if path.exists() else None
-    if choice and all(map(cache.has, choice.built.values())):
-        return choice
+    name = name_for(_CACHE_FORMAT, wanted.identity(), uv.stamp, target, versions)
+    known = Choice(*fields) if (fields := cache.load(name)) else None
+    if known and all(map(cache.has, known.built.values())):
+        return known
     with cache.draft() as draft:
         choice = Resolver(wanted, uv, target, draft, here).resolve(_is_editable)
-        for note in choice.notes:
-            log.warning("%s", note)
-        # The address of a wheel may have credentials.
-        (draft / "choice").touch(0o600)
-        (draft / "choice").write_text(json.dumps(choice))
-        (draft / "choice").replace(path)
+    for note in choice.notes:
+        log.warning("%s", note)
+    cache.store(name, choice)
     return choice
 
 
@@ -110,7 +108,7 @@ def _is_editable(entry: Entry) -> bool:
 
 @functools.cache
 def _runner_digest() -> str:
-    return cache.key(*(path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))))
+    return name_for(*(path.read_text("utf-8") for path in sorted(_ON_WORKER.rglob("*.py"))))
 
 
 def _complete(tree: Path) -> None:

@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from .._own_files import name_for
 from .._transport import log
 from .._uploads import digest_of
 from . import cache, installed, locks, pure
@@ -38,7 +39,7 @@ class Builder:
         """Returns the name of a directory in the cache. An error starts as uv's own for a failed build does."""
         release = without_credentials(locks.release_of(entry))
         # A run resolves more than once with the same draft.
-        known = self._draft / cache.key(entry)
+        known = self._draft / name_for(entry)
         if not known.exists():
             tree = Path(tempfile.mkdtemp(dir=self._draft))
             try:
@@ -102,6 +103,6 @@ def _keep(tree: Path) -> str:
     for path in filter(Path.is_file, tree.rglob("*")):
         with path.open("rb") as file:
             digests[path.relative_to(tree).as_posix()] = digest_of(file), os.access(path, os.X_OK)
-    name = cache.key("built", digests)
+    name = name_for("built", digests)
     cache.keep(tree, name)
     return name

@@ -1,4 +1,4 @@
-"""The directory in which the client keeps packages. An entry appears whole, and then never changes.
+"""The directory in which the client keeps packages. An entry appears whole, and a directory then never changes.
 
 Invariants
 
@@ -8,15 +8,15 @@ Invariants
 """
 
 import contextlib
-import hashlib
-import json
 import os
 import shutil
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
+from .. import _own_files
 from .._uploads import digest_of
 
 # Three versions of PyTorch. On a small disk it is a part of that disk.
@@ -28,11 +28,16 @@ _CONTENTS, _DRAFT = ".contents", "tmp"
 
 
 def directory() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro", "packages")
+    return _own_files.cache_directory() / "packages"
 
 
-def key(*parts: object) -> str:
-    return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:32]
+def load(name: str) -> Any:
+    """The value of a small JSON entry, or None."""
+    return _own_files.read_json(use(name))
+
+
+def store(name: str, value: object) -> None:
+    _own_files.write_json(directory() / name, value)
 
 
 def has(name: str) -> bool:

@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from .._own_files import cache_directory
 from .selection import Entry
 
 _FILE_SYSTEMS = ("ext4", "xfs", "btrfs", "f2fs", "zfs")
@@ -25,10 +26,6 @@ _FILE_SYSTEMS = ("ext4", "xfs", "btrfs", "f2fs", "zfs")
 _OLD_SECS = 2
 # A write through a memory map changes the times only if its page is clean, and a page stays dirty for up to this long.
 _DIRTY_SECS = 60
-
-
-def cache_directory() -> Path:
-    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ciro")
 
 
 class Remembered:

@@ -20,9 +20,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import Any
 
+from .. import _own_files
 from .._errors import CiroError
 from .combinations import Values, label_of
-from .digests import cache_directory
 from .on_worker._ciro_run.names import some
 from .run import Part, Run
 from .unpacking import name_on_worker
@@ -65,14 +65,13 @@ def usual_directory(project: str, name: str) -> Path:
 
 
 def _pointer(project: str, sweep: str) -> Path:
-    return cache_directory() / "directories" / _as_directory(project) / _as_directory(sweep)
+    return _own_files.cache_directory() / "directories" / _as_directory(project) / _as_directory(sweep)
 
 
 def remember_directory(run: Run, into: Path) -> None:
     """So that later commands find the files of its sweep."""
     if run.sweep:
-        _pointer(run.project, run.sweep).parent.mkdir(parents=True, exist_ok=True)
-        _pointer(run.project, run.sweep).write_bytes(os.fsencode(into.absolute()))
+        _own_files.write(_pointer(run.project, run.sweep), os.fsencode(into.absolute()), is_durable=False)
 
 
 def places_of(parts: Iterable[Part], into: Path | None) -> str:

@@ -10,11 +10,11 @@ from typing import Any
 
 from .. import _tree
 from .._errors import ApiError, CiroError
+from .._own_files import cache_directory
 from .._transport import Transport
 from .._uploads import Uploads
 from . import ages
 from .archives import LAST, Archive, Downloads, archives_of, of_checkpoint, why_missing
-from .digests import cache_directory
 from .directory import directory_for, entries_in
 from .follow import with_last_save
 from .on_worker._ciro_run.plan import DATA

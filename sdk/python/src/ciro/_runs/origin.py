@@ -13,10 +13,10 @@ import json
 from pathlib import Path
 from typing import Any, TypedDict, cast
 
+from .. import _own_files
 from .._errors import ApiError
 from .._results import Download
 from .._transport import Transport
-from .digests import cache_directory
 from .on_worker._ciro_run.plan import ORIGIN
 from .run import Run
 
@@ -45,20 +45,19 @@ class Origin(Invocation):
 
 def remember(origin: Origin, sha256: str) -> None:
     with contextlib.suppress(OSError):
-        _path_of(sha256).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        _path_of(sha256).write_text(json.dumps(origin))
+        _own_files.write_json(_path_of(sha256), origin)
 
 
 def _path_of(sha256: str) -> Path:
-    return cache_directory() / "origins" / sha256.removeprefix("0x")
+    return _own_files.cache_directory() / "origins" / sha256.removeprefix("0x")
 
 
 async def read(transport: Transport, run: Run, must_be_own: bool = False) -> Origin | None:
     """None for a run of an earlier release, and when the file is gone."""
     if not (item := next((it for it in run.job.get("shared", []) if it["name"] == ORIGIN), None)):
         return None
-    with contextlib.suppress(OSError, ValueError):
-        return cast(Origin, json.loads(_path_of(item["sha256"]).read_bytes()))
+    if known := _own_files.read_json(_path_of(item["sha256"])):
+        return cast(Origin, known)
     if must_be_own and not run.job["client"]:
         return None
     with contextlib.suppress(ApiError, ValueError):

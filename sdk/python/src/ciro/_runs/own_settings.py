@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from .. import _text
+from .. import _own_files, _text
 from .._errors import CiroError
 from .._login import login_path
 
@@ -51,10 +51,7 @@ def add(root: Path, items: Iterable[tuple[str, str]]) -> None:
     for key, value in items:
         text = _with_item(text, key, json.dumps(value, ensure_ascii=False))
     parse(text, path)
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    draft = path.with_suffix(f".{os.getpid()}")
-    draft.write_bytes(text.encode())
-    draft.replace(path.resolve())
+    _own_files.write(path.resolve(), text.encode())
 
 
 def _with_item(text: str, key: str, item: str) -> str:

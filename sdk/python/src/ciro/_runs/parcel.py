@@ -15,12 +15,13 @@ from typing import IO, Any
 
 from .. import _tree
 from .._errors import ApiError, CiroError
+from .._own_files import cache_directory
 from .._packages import packed
 from .._tasks import in_order
 from .._transport import Transport
 from .._uploads import Uploads, digest_of
 from . import screen, standard_input
-from .digests import Remembered, cache_directory
+from .digests import Remembered
 from .on_worker._ciro_run.plan import CODE, DATA, INPUT, RECIPE, RUNNER, TIMES
 from .packages import RunPackages
 from .selection import Entry, Selection, shown

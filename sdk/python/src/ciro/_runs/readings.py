@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from .. import _credentials
-from .._packages import cache, remembered
+from .._own_files import name_for
+from .._packages import cache
 from . import references
 from .selection import Entry
 
@@ -40,8 +41,8 @@ def _read(name: str, text: bytes) -> Reading | None:
 
 
 def _remembered(kind: str, root: Path, code: Iterable[Entry], read: Callable[[str, bytes], Any]) -> dict[str, Any]:
-    key = cache.key(kind, str(root), _FORMAT)
-    known = remembered.load(key) or {}
+    key = name_for(kind, str(root), _FORMAT)
+    known = cache.load(key) or {}
     settled = time.time() - _SETTLED_SECS
     found = {}
     has_changed = False
@@ -58,5 +59,5 @@ def _remembered(kind: str, root: Path, code: Iterable[Entry], read: Callable[[st
             known[entry.name] = stamp, found[entry.name]
             has_changed = True
     if has_changed:
-        remembered.store(key, known)
+        cache.store(key, known)
     return found

@@ -7,20 +7,18 @@ Invariants
 * A combination that has a run gets no second one. A request that is repeated has the same idempotency key.
 """
 
-import contextlib
 import hashlib
 import json
 import os
 import uuid
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from typing import Any, NamedTuple
 
+from .. import _own_files
 from .._errors import ApiError, CiroError, Unreachable
 from .._tasks import in_order
 from .._transport import NO_ROOM, Retries, Transport
 from . import sweeps
-from .digests import cache_directory
 from .run import Run
 
 Submission = dict[str, Any]
@@ -40,22 +38,14 @@ class Note:
     """The file that names the unfinished sweep of a command."""
 
     def __init__(self, command: object) -> None:
-        identity = hashlib.sha256(json.dumps([os.getcwd(), command]).encode()).hexdigest()
-        self._path = cache_directory() / "sweeps" / identity
+        self._path = _own_files.cache_directory() / "sweeps" / _own_files.name_for(os.getcwd(), command)
 
     def read(self) -> Unfinished | None:
-        with contextlib.suppress(OSError, ValueError, TypeError):
-            return Unfinished(*json.loads(self._path.read_bytes()))
-        return None
+        fields = _own_files.read_json(self._path)
+        return Unfinished(*fields) if fields else None
 
     def write(self, sweep: Unfinished) -> None:
-        self._path.parent.mkdir(parents=True, exist_ok=True)
-        draft = Path(f"{self._path}.{os.getpid()}")
-        with draft.open("w") as file:
-            json.dump(sweep, file)
-            file.flush()
-            os.fsync(file)
-        draft.replace(self._path)
+        _own_files.write(self._path, json.dumps(sweep).encode())
 
     def remove(self) -> None:
         self._path.unlink(missing_ok=True)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from ... import _text
 from ..._errors import CiroError
-from ..._packages import cache
+from ..._own_files import name_for
 from ..on_worker._ciro_run.plan import Build
 from .installation import Installation
 
@@ -61,7 +61,7 @@ def stamp_of(directory: Path, sources: Sequence[Path], is_editable: bool) -> str
     if is_compiled(directory):
         files += [path for path in sources if path.suffix in _COMPILED or path.name in _OF_BUILD_TOOLS]
     about = {str(path): path.stat() for path in files}
-    return cache.key({path: [it.st_size, it.st_mtime_ns] for path, it in about.items()})
+    return name_for({path: [it.st_size, it.st_mtime_ns] for path, it in about.items()})
 
 
 def _named_by_build(files: Sequence[Path]) -> Callable[[Path], bool]:

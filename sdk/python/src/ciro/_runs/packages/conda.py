@@ -16,7 +16,8 @@ import yaml
 
 from ... import _credentials, _text
 from ..._errors import CiroError
-from ..._packages import cache, installed, remembered
+from ..._own_files import name_for
+from ..._packages import cache, installed
 from ..on_worker._ciro_run.plan import Conda
 from . import builds, reach
 from .home import Home
@@ -96,7 +97,7 @@ def as_it_is(file: File, root: Path, sources: Sequence[Path]) -> tuple[Conda, li
     directory = file.path.parent if file.path.is_relative_to(root) else root
     recipe = _recipe(file.channels, dependencies, file.variables)
     recipe["directory"] = directory.relative_to(root).as_posix()
-    recipe["stamp"] = cache.key(stamps) if stamps else ""
+    recipe["stamp"] = name_for(stamps) if stamps else ""
     return recipe, [path for path, _ in local if path.is_dir()]
 
 
@@ -192,10 +193,10 @@ def _asked_for(home: Home) -> set[str]:
 
 def _records(home: Home) -> dict[str, Record]:
     files = sorted(Path(home.prefix, "conda-meta").glob("*.json"))
-    name = cache.key("conda", _FORMAT, [(str(path), path.stat().st_mtime_ns) for path in files])
-    if (known := remembered.load(name)) is None:
+    name = name_for("conda", _FORMAT, [(str(path), path.stat().st_mtime_ns) for path in files])
+    if (known := cache.load(name)) is None:
         known = dict(map(_record_in, files))
-        remembered.store(name, known)
+        cache.store(name, known)
     return {package: Record(*it) for package, it in known.items()}
 
 

@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 from ... import _text
 from ..._errors import CiroError
-from ..._packages import cache, installed
+from ..._own_files import name_for
+from ..._packages import installed
 from ..._packages.requirements import Requirements, document_of, has_table, name_in
 from ..uv_run import UvRun
 from .installation import Installation
@@ -96,7 +97,7 @@ class FileRequirements(Requirements):
             or not re.search(rf'(editable|virtual) = "{re.escape(member)}"', lock)
         ):
             return super()._add_project(path, extras)
-        self.stamp.append(cache.key(lock))
+        self.stamp.append(name_for(lock))
         return self._add_lock(path.parent, workspace, extras)
 
 

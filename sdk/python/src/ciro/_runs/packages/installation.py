@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ... import _credentials
-from ..._packages import cache, installed, pure, remembered
+from ..._own_files import name_for
+from ..._packages import cache, installed, pure
 from ..._packages.requirements import name_in
 from .home import Home
 
@@ -50,12 +51,12 @@ class Package(NamedTuple):
 class Installation:
     def __init__(self, home: Home) -> None:
         self.home = home
-        self.stamp = cache.key(_FORMAT, [found for path in home.path if (found := _metadata_in(path))])
-        name = cache.key("installation", home.prefix)
-        stamp, packages = remembered.load(name) or (None, {})
+        self.stamp = name_for(_FORMAT, [found for path in home.path if (found := _metadata_in(path))])
+        name = name_for("installation", home.prefix)
+        stamp, packages = cache.load(name) or (None, {})
         if stamp != self.stamp:
             packages = {name: _describe(name, it) for name, it in self.distributions().items()}
-            remembered.store(name, [self.stamp, packages])
+            cache.store(name, [self.stamp, packages])
         self.packages = {name: Package(*it) for name, it in packages.items()}
         self.programs = {program: name for name, it in self.packages.items() for program in it.programs}
         self._by_module: dict[str, list[str]] = {}

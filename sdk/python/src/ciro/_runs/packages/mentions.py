@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ... import _text
-from ..._packages import cache, remembered
+from ..._own_files import name_for
+from ..._packages import cache
 
 CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
 _FORMAT = 5
@@ -53,8 +54,8 @@ class Mentions(NamedTuple):
 class Reader:
     def __init__(self, root: Path) -> None:
         self._root = str(root)
-        self._name = cache.key("mentions", self._root, _FORMAT)
-        self._known = remembered.load(self._name) or {}
+        self._name = name_for("mentions", self._root, _FORMAT)
+        self._known = cache.load(self._name) or {}
         self._has_changed = False
 
     def read(self, file: str) -> Mentions:
@@ -74,7 +75,7 @@ class Reader:
 
     def remember(self) -> None:
         if self._has_changed:
-            remembered.store(self._name, self._known)
+            cache.store(self._name, self._known)
 
 
 def in_python(text: str) -> Mentions:

@@ -8,7 +8,7 @@ from typing import Any
 
 from ... import _text
 from ..._errors import CiroError
-from ..._packages import cache
+from ..._own_files import name_for
 from ..._packages.requirements import has_table
 from .. import own_settings
 from ..on_worker._ciro_run.plan import SHELL_SUFFIXES, Pixi
@@ -56,7 +56,7 @@ def recipe_of(
             first,
             *sorted({*in_scripts, *of_tasks} & {"default", *tables.get("environments", {})} - {first}),
         ],
-        "stamp": cache.key(files, stamps),
+        "stamp": name_for(files, stamps),
     }
 
 

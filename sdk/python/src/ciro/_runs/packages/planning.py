@@ -14,7 +14,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..._errors import CiroError
-from ..._packages import cache, gpus, remembered
+from ..._own_files import name_for
+from ..._packages import cache, gpus
 from ..._packages.indexes import Uv, UvFailed, complaint_about_lock
 from ..._packages.locks import Lock, Target
 from ..._packages.requirements import name_in
@@ -91,8 +92,8 @@ def plan(request: Request, here: Installation) -> Plan:
     ]
     of_code = [sorted(it) for it in (request.used.certain, request.used.possible, request.used.missing)]
     of_home = [request.own, sorted(request.of_conda), here.stamp, here.home.version, str(request.root)]
-    name = cache.key(_FORMAT, uv.stamp, workers, of_files, of_code, of_home)
-    known = Plan(*fields) if (fields := remembered.load(name)) else None
+    name = name_for(_FORMAT, uv.stamp, workers, of_files, of_code, of_home)
+    known = Plan(*fields) if (fields := cache.load(name)) else None
     if known and _is_current(known, request, here):
         return known
     for project in wanted.locked if wanted.needs_current_lock else []:
@@ -108,7 +109,7 @@ def plan(request: Request, here: Installation) -> Plan:
     except UvFailed as error:
         raise refusal(error, target) from None
     if is_lasting:
-        remembered.store(name, made)
+        cache.store(name, made)
     return made
 
 

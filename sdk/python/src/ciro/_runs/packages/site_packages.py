@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from ..._own_files import name_for
 from ..._packages import cache, gpus, packed, portable, pure
 from ..._packages.installed import PYTHON_VERSION
 from ..._packages.locks import Target
@@ -47,7 +48,7 @@ def prepare(
 
     def key(names: set[str], *more: object) -> str:
         releases = {name: choice.built.get(name) or choice.lock[name] for name in names}
-        return cache.key(_FORMAT, target.platform, target.minor_python(), PYTHON_VERSION, releases, *more)
+        return name_for(_FORMAT, target.platform, target.minor_python(), PYTHON_VERSION, releases, *more)
 
     def install(names: set[str], tree: Path) -> None:
         if names:
@@ -79,7 +80,7 @@ def load(name: str) -> Part:
 
 def stamp_of(files: dict[str, Path]) -> str:
     stats = {name: path.stat() for name, path in files.items()}
-    return cache.key({name: [it.st_size, it.st_mtime_ns, it.st_ctime_ns] for name, it in stats.items()})
+    return name_for({name: [it.st_size, it.st_mtime_ns, it.st_ctime_ns] for name, it in stats.items()})
 
 
 def _cached(name: str, top: str, fill: Callable[[Path], None]) -> str:
