@@ -14,8 +14,7 @@ from conftest import running_apart
 from test_executor import OTHERS, others
 from test_pools_cases import last_release  # noqa: F401
 
-from ciro import RemoteError
-from ciro._functions import known_uploads
+from ciro import RemoteError, _file_cache
 
 
 @pytest.fixture(scope="module")
@@ -107,7 +106,7 @@ def test_failures_that_are_read_or_given_up_get_no_warning(ciro, caplog):
 
 @pytest.mark.parametrize("directory", [".", "/dev/shm"])
 def test_a_function_gets_what_was_written_through_a_memory_map(ciro, monkeypatch, directory):
-    monkeypatch.setattr(known_uploads, "_OLD_SECS", -1)
+    monkeypatch.setattr(_file_cache, "_OLD_SECS", -1)
     with tempfile.NamedTemporaryFile(dir=directory) as file:
         file.truncate(1)
         read = ciro.function(files={"weights": Path(file.name)})(lambda: Path("weights").read_bytes()[0])

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from run_user import write
 
-from ciro import CiroError
+from ciro import CiroError, _file_cache
 from ciro._command import main, run_options
 from ciro._runs import command_line, contents, own_settings, readings, references, screen, selection, unpacking
 from ciro._runs.own_view import Lab
@@ -253,7 +253,7 @@ def test_no_drawn_text_breaks_the_search_for_inputs():
 
 
 def test_a_key_or_a_password_is_refused_until_its_file_is_named(root, monkeypatch):
-    monkeypatch.setattr(readings, "_SETTLED_SECS", -1)
+    monkeypatch.setattr(_file_cache, "_OLD_SECS", -1)
     harmless = {"data/a.pem": "-----BEGIN PRIVATE KEY-----", "a.cfg": "http://ci:pw@localhost http://ci:${TOKEN}@host"}
     write(root, {**harmless, "train.py": "", "kaggle.json": "", "prod.env": "", "pip.conf": "index-url = http://host"})
     assert sent() == {*harmless, "train.py", "pip.conf"}

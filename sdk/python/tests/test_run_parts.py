@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from run_user import read, write
 
-from ciro import CiroError
+from ciro import CiroError, _file_cache
 from ciro._amounts import Currency
 from ciro._functions.job_options import COMMAND
-from ciro._runs import command_line, digests, gpu_variable, offers, parcel, placement, selection, utilization
+from ciro._runs import command_line, gpu_variable, offers, parcel, placement, selection, utilization
 from ciro._runs.directory import drafts_in, place, record_in
 from ciro._runs.money import Funds
 from ciro._runs.own_view import Lab
@@ -204,10 +204,10 @@ def test_unchanged_files_are_read_once_and_any_change_is_seen(root, monkeypatch)
     write(root, {"data/a": "one", "data/large": bytes(4 << 20)})
     first, _ = digests_and_reads()
     assert digests_and_reads() == (first, 2), "new files may change again within the same tick"
-    monkeypatch.setattr(digests, "_OLD_SECS", 0)
-    monkeypatch.setattr(digests, "_DIRTY_SECS", 0)
+    monkeypatch.setattr(_file_cache, "_OLD_SECS", 0)
+    monkeypatch.setattr(_file_cache, "_DIRTY_SECS", 0)
     digests_and_reads()
-    is_remembered = digests._file_system_of(str(root)) in digests._FILE_SYSTEMS
+    is_remembered = _file_cache._file_system_of(str(root)) in _file_cache._RELIABLE
     assert digests_and_reads() == (first, 0 if is_remembered else 2)
 
     before = (root / "data/a").stat()

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from .._amounts import resolve_amount
 from .._ends import Ends
 from .._errors import ApiError, CannotTravel, CiroError
+from .._file_cache import Stamp
 from .._jobs import AsyncJob, jobs_of
 from .._keyed import Keyed, MapSize, error_if_incomplete, find_map, size_of
 from .._map import CONFLICT, FORGOTTEN, Mapper, groups
@@ -285,7 +286,7 @@ class Launcher:
 
     async def _store_packages(
         self, work: Work, own: OwnModules, machine: str, before: earlier.Map | None
-    ) -> tuple[bundle.Packages, object]:
+    ) -> tuple[bundle.Packages, Stamp]:
         """Also returns the stamp of the own modules, which saves a turn of another thread."""
         async with self._installing:
             packages, stamp = await asyncio.to_thread(lambda: (self._prepare(work, own, machine), own.stamp()))
@@ -325,7 +326,7 @@ class Launcher:
 
         await self._known.once(item["sha256"], send)
 
-    async def _store_code(self, work: Work, ending: bytes, own: OwnModules, stamp: object) -> list[Item]:
+    async def _store_code(self, work: Work, ending: bytes, own: OwnModules, stamp: Stamp) -> list[Item]:
         async def send_modules() -> Item:
             return await self._uploads.upload_file(await asyncio.to_thread(own.pack))
 
@@ -334,7 +335,8 @@ class Launcher:
             stored = await self._known.once(large.sha256, functools.partial(self._uploads.upload, large.content))
             items.append({"name": f".ciro-{large.sha256}", **stored})
         if own.files:
-            items.append({"name": ".ciro-modules", "unpack": True, **await self._known.once(stamp, send_modules)})
+            stored = await self._known.unless_unchanged(stamp, send_modules)
+            items.append({"name": ".ciro-modules", "unpack": True, **stored})
         return items
 
     async def _store_context(self, work: Work, own: OwnModules, is_kept: bool) -> list[Item]:

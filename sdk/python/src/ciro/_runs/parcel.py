@@ -15,13 +15,13 @@ from typing import IO, Any
 
 from .. import _tree
 from .._errors import ApiError, CiroError
+from .._file_cache import FileCache, Stamp
 from .._own_files import cache_directory
 from .._packages import packed
 from .._tasks import in_order
 from .._transport import Transport
 from .._uploads import Uploads, digest_of
 from . import screen, standard_input
-from .digests import Remembered
 from .on_worker._ciro_run.plan import CODE, DATA, INPUT, RECIPE, RUNNER, TIMES
 from .packages import RunPackages
 from .selection import Entry, Selection, shown
@@ -45,19 +45,29 @@ class Piece:
         # Until the digest is known, it is an upper bound.
         self.size = sum(entry.size() + _ENTRY_BYTES * is_archive for entry in entries)
         self.sha256 = ""
-        self._remembered = Remembered(name if is_archive else "file", entries)
+        # The times of a directory do not count, since its archive has only its name.
+        self._stamp = Stamp({it.path: it.about for it in entries if it.is_file()}, [it.name for it in entries])
+        # Content that keeps its first file keeps its place, so the cache needs no cleaning.
+        self._cache = FileCache(name if is_archive else "file", [it.path for it in entries[:1]])
 
     def item(self) -> dict[str, Any]:
         return {"name": self.name, "sha256": self.sha256, "size": self.size, "unpack": self.is_archive}
 
     def recall(self) -> bool:
         """Whether the digest is known without reading."""
-        if not self.sha256 and (known := self._remembered.known()):
+        if not self.sha256 and (known := self._cache.get("digest", self._stamp)):
             self.sha256, self.size = known
         return bool(self.sha256)
 
     def read(self, advance: Callable[[int], object]) -> None:
-        self.sha256, self.size = self._remembered.compute(lambda: self._digest(advance))
+        may_remember = self._stamp.holds_on_disk()
+        self.sha256, self.size = self._digest(advance)
+        if may_remember and self._stamp.is_current():
+            self._remember([self.sha256, self.size])
+
+    def _remember(self, digest: object) -> None:
+        self._cache.put("digest", self._stamp, digest)
+        self._cache.save()
 
     def _digest(self, advance: Callable[[int], object]) -> tuple[str, int]:
         if not self.is_archive:
@@ -83,7 +93,7 @@ class Piece:
         _tree.pack(((entry.name, Path(entry.path)) for entry in self.entries), to)
 
     def has_changed(self) -> CiroError:
-        self._remembered.forget()
+        self._remember(None)
         what = f"a file near {self.entries[-1].path}" if self.is_archive else self.entries[0].path
         return CiroError("changed", f"{what} has changed while it was sent", "Run the command again.")
 
@@ -118,9 +128,6 @@ class _Input(Piece):
     def __init__(self) -> None:
         super().__init__(INPUT, [], is_archive=False)
         self.size = standard_input.size()
-
-    def recall(self) -> bool:
-        return bool(self.sha256)
 
     def open(self) -> IO[bytes]:
         return standard_input.opened()

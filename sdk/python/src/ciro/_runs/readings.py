@@ -1,23 +1,17 @@
-"""Reads the files of a run's code, for credentials and for what they take from their surroundings.
+"""Reads the files of a run's code, for credentials and for what they take from their surroundings."""
 
-Invariant: a file is read again unless its size, its times and its inode are those of the last reading, and it was not
-being written at that moment.
-"""
-
-import time
+import functools
+import posixpath
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from .. import _credentials
-from .._own_files import name_for
-from .._packages import cache
+from .._file_cache import FileCache, Stamp
 from . import references
 from .selection import Entry
 
-_FORMAT = 2
-# Some file systems have coarse times, so a file that is younger may change again unnoticed.
-_SETTLED_SECS = 2
+_FORMAT = 3
 
 
 class Reading(NamedTuple):
@@ -27,37 +21,35 @@ class Reading(NamedTuple):
 
 def of_code(root: Path, code: Iterable[Entry]) -> dict[str, Reading]:
     """By the names of the files in which it has found anything."""
-    return {name: Reading(*found) for name, found in _remembered("readings", root, code, _read).items() if found}
+    found = _read_all("readings", root, code, _reading_of)
+    return {name: Reading(*fields) for name, fields in found.items() if any(fields)}
 
 
 def paths_in(root: Path, code: Iterable[Entry]) -> dict[str, list[str]]:
     """By the names of the files. It is ten times as slow as `of_code`, so give it only those that matter."""
-    return _remembered("paths", root, code, lambda name, text: sorted(references.paths_in(name, text)))
+    return _read_all("paths", root, code, _paths_of)
 
 
-def _read(name: str, text: bytes) -> Reading | None:
-    reading = Reading(_credentials.are_in(text), sorted(references.variables_in(name, text)))
-    return reading if any(reading) else None
-
-
-def _remembered(kind: str, root: Path, code: Iterable[Entry], read: Callable[[str, bytes], Any]) -> dict[str, Any]:
-    key = name_for(kind, str(root), _FORMAT)
-    known = cache.load(key) or {}
-    settled = time.time() - _SETTLED_SECS
+def _read_all(kind: str, root: Path, code: Iterable[Entry], read: Callable[[Entry], object]) -> dict[str, Any]:
+    cache = FileCache(kind, str(root), _FORMAT)
     found = {}
-    has_changed = False
     for entry in filter(Entry.is_file, code):
-        about = entry.about
-        stamp = f"{about.st_size} {about.st_mtime_ns} {about.st_ctime_ns} {about.st_ino}"
-        if (earlier := known.get(entry.name)) and earlier[0] == stamp:
-            found[entry.name] = earlier[1]
-            continue
-        *directories, name = entry.name.split("/")
-        is_package = any(it in _credentials.PACKAGE_NAMES for it in directories)
-        found[entry.name] = read(name, b"" if is_package else _credentials.text_of(entry.path, entry.size()))
-        if max(about.st_mtime, about.st_ctime) < settled:
-            known[entry.name] = stamp, found[entry.name]
-            has_changed = True
-    if has_changed:
-        cache.store(key, known)
+        stamp = Stamp({entry.path: entry.about})
+        found[entry.name] = cache.get_or_read(entry.name, stamp, functools.partial(read, entry))
+    cache.save()
     return found
+
+
+def _reading_of(entry: Entry) -> Reading:
+    text = _text_of(entry)
+    return Reading(_credentials.are_in(text), sorted(references.variables_in(posixpath.basename(entry.name), text)))
+
+
+def _paths_of(entry: Entry) -> list[str]:
+    return sorted(references.paths_in(posixpath.basename(entry.name), _text_of(entry)))
+
+
+def _text_of(entry: Entry) -> bytes:
+    """Empty for a file of an installed package."""
+    is_package = any(it in _credentials.PACKAGE_NAMES for it in entry.name.split("/")[:-1])
+    return b"" if is_package else _credentials.text_of(entry.path, entry.size())

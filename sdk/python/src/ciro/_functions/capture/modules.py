@@ -22,12 +22,12 @@ from typing import IO
 
 from ... import _ciroignore, _git
 from ..._errors import CannotTravel, CiroError
+from ..._file_cache import Stamp
 from ..._ignore import Matcher
 from ..._packages import installed
 from ..._transport import log
 from ..._tree import Tree, is_sent_as_module
 from ..._uploads import seekable
-from ..known_uploads import stamp_of_files
 from ..warned import Warned
 from . import module_state
 from .captured import Captured
@@ -91,11 +91,11 @@ class OwnModules:
     def is_like(self, other: "OwnModules") -> bool:
         return (self.files, self.sources, self.imports) == (other.files, other.sources, other.imports)
 
-    def stamp(self) -> object:
-        """Changes with the archive, or is None. Blocks."""
+    def stamp(self) -> Stamp:
+        """Changes with the archive. Blocks."""
         texts = tuple(hashlib.sha256(it.content).digest() for _, it in sorted(self.sources.items()))
         others = sorted(path for name, path in self.files.items() if name.suffix != ".py")
-        return stamp_of_files((tuple(sorted(self.files)), texts), others)
+        return Stamp.of(others, (sorted(self.files), texts))
 
     def pack(self) -> IO[bytes]:
         """Blocks."""

@@ -1,25 +1,16 @@
-"""Reads which modules, files and programs a source file mentions. No code runs, and a file need not be valid.
+"""Reads which modules, files and programs a source file mentions. No code runs, and a file need not be valid."""
 
-Invariant: a file is read again unless its size, its times and its inode are those of the last reading, and it was not
-being written at that moment.
-"""
-
-import os
 import re
-import time
 from pathlib import Path
 from typing import NamedTuple
 
 from ... import _text
-from ..._own_files import name_for
-from ..._packages import cache
+from ..._file_cache import FileCache, Stamp
 
 CONFIGURATIONS = (".yaml", ".yml", ".gin", ".json", ".jsonnet", ".toml", ".ini", ".cfg")
 _FORMAT = 5
 # A larger file is data, unless it is Python.
 _BYTES_MAX = 256 << 10
-# Some file systems have coarse times, so a file that is younger may change again unnoticed.
-_SETTLED_NS = 2_000_000_000
 
 COMMENT_OR_STRING = re.compile(
     r"""#[^\n]*|\"\"\"(?:[^"\\]|\\.|"(?!""))*\"\"\"|'''(?:[^'\\]|\\.|'(?!''))*'''"""
@@ -53,29 +44,16 @@ class Mentions(NamedTuple):
 
 class Reader:
     def __init__(self, root: Path) -> None:
-        self._root = str(root)
-        self._name = name_for("mentions", self._root, _FORMAT)
-        self._known = cache.load(self._name) or {}
-        self._has_changed = False
+        self._root = root
+        self._cache = FileCache("mentions", str(root), _FORMAT)
 
     def read(self, file: str) -> Mentions:
         """`file` is relative to the root."""
-        path = os.path.join(self._root, file)
-        about = os.stat(path)
-        stamp = [about.st_size, about.st_mtime_ns, about.st_ctime_ns, about.st_ino]
-        if file in self._known and self._known[file][0] == stamp:
-            return Mentions(*self._known[file][1])
-        is_settled = time.time_ns() - about.st_mtime_ns > _SETTLED_NS
-        is_read = about.st_size <= _BYTES_MAX or file.endswith((".py", ".ipynb"))
-        mentions = _in_file(file, _text.searchable(Path(path)) if is_read else "")
-        if is_settled:
-            self._known[file] = stamp, mentions
-            self._has_changed = True
-        return mentions
+        path = self._root / file
+        return Mentions(*self._cache.get_or_read(file, Stamp.of([path]), lambda: _in_file(path)))
 
     def remember(self) -> None:
-        if self._has_changed:
-            cache.store(self._name, self._known)
+        self._cache.save()
 
 
 def in_python(text: str) -> Mentions:
@@ -105,7 +83,10 @@ def in_shell(text: str) -> Mentions:
     return Mentions(modules, [*inline.required, *inline.optional], sorted(set(_DOTTED.findall(text))), words, False)
 
 
-def _in_file(file: str, text: str) -> Mentions:
+def _in_file(path: Path) -> Mentions:
+    file = path.name
+    is_data = path.stat().st_size > _BYTES_MAX and not file.endswith((".py", ".ipynb"))
+    text = "" if is_data else _text.searchable(path)
     if file.endswith(".py") or re.match(r"#!.*python", text):
         return in_python(text)
     if file.endswith(".ipynb"):
