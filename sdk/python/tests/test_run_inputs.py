@@ -12,7 +12,7 @@ from run_user import write
 
 from ciro import CiroError, _file_cache
 from ciro._command import main, run_options
-from ciro._runs import command_line, contents, own_settings, readings, references, screen, selection, unpacking
+from ciro._runs import command_line, contents, own_settings, references, screen, selection, unpacking
 from ciro._runs.own_view import Lab
 
 SEED = int(os.environ.get("CIRO_TEST_SEED") or random.randrange(2**32))

@@ -175,7 +175,7 @@ def test_modules_that_are_loaded_by_name_keep_their_packages():
 def test_nothing_is_sent_for_the_standard_library_or_an_image_without_a_file():
     release("alpha")
     project({"train.py": "import json", "other.py": "import alpha"})
-    assert prepare().files == prepare("python other.py", has_image=True).files == []
+    assert not prepare().files and not prepare("python other.py", has_image=True).files
     assert releases(prepare("python -m other")) == releases(prepare("python -m alpha")) == "alpha-1"
     project({"requirements.txt": "tqdm"})
     assert releases(prepare("python other.py", has_image=True)) == "alpha-1 tqdm-1"

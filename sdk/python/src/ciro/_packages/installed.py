@@ -10,7 +10,7 @@ import urllib.parse
 import urllib.request
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 FULL_PYTHON_VERSION = f"{PYTHON_VERSION}.{sys.version_info.micro}"
@@ -31,9 +31,18 @@ def normalized(name: str) -> str:
     return re.sub("[-_.]+", "-", name).lower()
 
 
-def is_of_conda(package: Installed) -> bool:
-    """Such a package names the directory in which it was built, but is a release like those of an index."""
-    return (package.distribution.read_text("INSTALLER") or "").strip() == "conda"
+def is_from_index(package: Installed) -> bool:
+    """A package of conda names the directory in which it was built, but is a release like those of an index."""
+    return not package.is_direct or (package.distribution.read_text("INSTALLER") or "").strip() == "conda"
+
+
+def origin_of(distribution: importlib.metadata.Distribution) -> Any:
+    """Empty for a package from an index."""
+    return json.loads(distribution.read_text("direct_url.json") or "{}")
+
+
+def path_of(url: str) -> str:
+    return urllib.request.url2pathname(urllib.parse.urlparse(url).path)
 
 
 def is_installed_path(path: Path) -> bool:
@@ -42,7 +51,7 @@ def is_installed_path(path: Path) -> bool:
 
 def checkout_of(package: Installed) -> dict[str, str]:
     """As the table `vcs` of a lock has it. Empty unless the package was installed from git."""
-    origin = json.loads(package.distribution.read_text("direct_url.json") or "{}") if package.is_direct else {}
+    origin = origin_of(package.distribution) if package.is_direct else {}
     about = origin.get("vcs_info", {})
     if about.get("vcs") != "git":
         return {}
@@ -62,9 +71,9 @@ def _read(stamps: tuple[tuple[str, int], ...]) -> dict[str, Installed]:
     for distribution in importlib.metadata.distributions(path=[path for path, _ in stamps]):
         head = distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or ""
         name, version = (re.search(rf"^{field}: (\S+)", head, re.MULTILINE) for field in ("Name", "Version"))
-        origin = json.loads(distribution.read_text("direct_url.json") or "{}")
+        origin = origin_of(distribution)
         is_editable = origin.get("dir_info", {}).get("editable")
-        source = Path(urllib.request.url2pathname(urllib.parse.urlparse(origin["url"]).path)) if is_editable else None
+        source = Path(path_of(origin["url"])) if is_editable else None
         # A build may have left metadata beside the source, which does not say where that is.
         if name and version and (source or normalized(name[1]) not in found):
             found[normalized(name[1])] = Installed(version[1], bool(origin), source, distribution)

@@ -72,7 +72,7 @@ class Resolver:
         self._glibc = locks.GLIBC
         has_own_client = any("ciro_client-" in line for line in wanted.lines)
         self._never = {*provided, *([] if has_own_client else [_CLIENT])}
-        self._own = {name: it.version for name, it in here.items() if not it.is_direct or installed.is_of_conda(it)}
+        self._own = {name: it.version for name, it in here.items() if installed.is_from_index(it)}
         self._variants = {name: self._own[name] for name in _TORCH if "+" in self._own.get(name, "")}
 
     def resolve(self, is_built_elsewhere: Callable[[Entry], bool], torch: TorchWish | None = None) -> Choice:
@@ -170,9 +170,9 @@ class Resolver:
                 built = {entry["name"]: builder.provide(entry) for entry in lacking}
             except UvFailed as error:
                 failure = failure_in(error)
-                if not failure or failure[0] in compiled:
+                if not failure or failure.package in compiled:
                     raise UvFailed("\n".join([*compiled.values(), str(error)])) from None
-                compiled[failure[0]] = failure[1]
+                compiled[failure.package] = failure.text
                 continue
             notes = [_note_on_compiled(list(compiled), first, locks.versions_in(lock))] if compiled else []
             return Choice(lock, bool(self._pinned_variant), built, notes)

@@ -103,7 +103,7 @@ def as_it_is(file: File, root: Path, sources: Sequence[Path]) -> tuple[Conda, li
 
 def is_followed(file: File, home: Home) -> bool:
     """Whether the active environment has all packages of the file, and its version of Python."""
-    if not home.is_of_conda() or home.is_conda_itself():
+    if not home.is_conda_environment():
         return False
     records = _records(home)
     pins = (re.fullmatch(r"=?=?\s*([\d.]+?)(\.?\*|[= ].*)?", _limit_in(spec)) for spec in file.specs.values())

@@ -33,12 +33,9 @@ class Home(NamedTuple):
     def minor_version(self) -> str:
         return self.version.rpartition(".")[0]
 
-    def is_of_conda(self) -> bool:
-        return Path(self.prefix, "conda-meta").is_dir()
-
-    def is_conda_itself(self) -> bool:
-        """conda's own environment, base, is active in every shell and belongs to no project."""
-        return _is_base(self.prefix)
+    def is_conda_environment(self) -> bool:
+        """conda's own one, base, does not count, since it is active in every shell and belongs to no project."""
+        return Path(self.prefix, "conda-meta").is_dir() and not _is_base(self.prefix)
 
     def is_at(self, prefix: str) -> bool:
         return os.path.realpath(prefix) == os.path.realpath(self.prefix)

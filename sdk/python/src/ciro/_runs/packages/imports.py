@@ -36,27 +36,18 @@ class Used(NamedTuple):
     missing: set[str]
     # Whether it certainly starts Python.
     has_python: bool
+    # The scripts, modules and configurations that it may run or load.
+    files: set[str]
 
 
 def used_by(
-    command: Sequence[str], root: Path, start: str, files: set[str], paths: list[str], here: Installation
+    command: Sequence[str], root: Path, cwd: Path, files: set[str], paths: list[str], here: Installation
 ) -> Used:
-    """`start` is the command's directory, and `paths` are on its path. They and `files` are relative to `root`."""
+    """`paths` are on the command's path. They and `files` are relative to `root`."""
     reader = mentions.Reader(root)
-    used = _Search(reader, start, files, paths, here).run(command)
+    used = _Search(reader, cwd.relative_to(root).as_posix(), files, paths, here).run(command)
     reader.remember()
     return used
-
-
-def files_used_by(
-    command: Sequence[str], root: Path, start: str, files: set[str], paths: list[str], here: Installation
-) -> set[str]:
-    """The scripts, modules and configurations among `files` that the same search reads."""
-    reader = mentions.Reader(root)
-    search = _Search(reader, start, files, paths, here)
-    search.run(command)
-    reader.remember()
-    return search.files(command)
 
 
 class _Search:
@@ -102,10 +93,11 @@ class _Search:
         is_known = "-c" in command or any(it.endswith(".py") for it in self._seen)
         self._guess(not is_known or any(word in _TEST_RUNNERS for word in named.words))
         undeclared = {it for name in self._packages for it in _UNDECLARED.get(name, []) if it in self._here.packages}
-        return Used(certain, imported, (self._packages | undeclared) - {CLIENT} | imported, missing, has_python)
+        possible = (self._packages | undeclared) - {CLIENT} | imported
+        return Used(certain, imported, possible, missing, has_python, self._used_files(command))
 
-    def files(self, command: Sequence[str]) -> set[str]:
-        """After `run`. Tests and documentation count only if the command is about them."""
+    def _used_files(self, command: Sequence[str]) -> set[str]:
+        """Tests and documentation count only if the command is about them."""
         words = {word for found, _ in self._found for word in found.words} | set(command)
         is_about_them = not words.isdisjoint(_TEST_RUNNERS) or any(map(_is_for_developers, command))
         return {file for file in self._seen if is_about_them or not _is_for_developers(file)}

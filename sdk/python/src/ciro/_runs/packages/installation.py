@@ -4,11 +4,8 @@ The metadata is read once. It is read again when a package is installed, removed
 """
 
 import ast
-import json
 import os
 import re
-import urllib.parse
-import urllib.request
 from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
@@ -142,11 +139,10 @@ def _describe(name: str, package: installed.Installed) -> Package:
 
 
 def _origin_of(package: installed.Installed) -> tuple[str, str]:
-    if not package.is_direct or installed.is_of_conda(package):
+    if installed.is_from_index(package):
         return "", ""
-    origin = json.loads(package.distribution.read_text("direct_url.json") or "{}")
-    path = urllib.request.url2pathname(urllib.parse.urlparse(origin["url"]).path) if "dir_info" in origin else ""
-    return origin["url"], path
+    origin = installed.origin_of(package.distribution)
+    return origin["url"], installed.path_of(origin["url"]) if "dir_info" in origin else ""
 
 
 def _editable_paths(site: Path, files: list[str], source: Path) -> list[Path]:

@@ -17,15 +17,25 @@ COMMENT_OR_STRING = re.compile(
     r"""|"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'""",
     re.DOTALL,
 )
+# Its groups are a `;` or `:` before the statement, the indentation, the module after `from`, and the imported names.
 _IMPORT = re.compile(r"(?m)(^|[;:])([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+)?import\b[ \t]*(\([^)]*\)|[^\n;]*)")
+# The first word of each item in a list such as `(a as b, c)`.
+_IMPORTED_NAME = re.compile(r"(?:^|[(,])\s*([\w.]+|\*)")
+# A call such as `import_module("a.b")`.
+_IMPORT_BY_CALL = re.compile(r"""\b(?:import_module|__import__|importorskip)\(\s*['"]([\w.]+)['"]""")
 # A pickle imports the modules of its classes.
 _LOADS_BY_NAME = re.compile(
     r"\b(import_module|__import__|spec_from_file_location|run_path|run_module|(pickle|joblib|dill)\.load)\b"
 )
-_NAMED_IMPORT = re.compile(r"""\b(?:import_module|__import__|importorskip)\(\s*['"]([\w.]+)['"]""")
 _STARTS_PROGRAMS = re.compile(r"\b(subprocess|os\.system)\b")
+# A name such as torch.optim.Adam that is not part of a path.
 _DOTTED = re.compile(r"(?<![\w./-])[A-Za-z_]\w*(?:\.[A-Za-z_]\w*)+(?![\w/-])")
 _MODULE_OPTION = re.compile(r"""\s(?:-m|--module)\s+['"]?([A-Za-z_][\w.]*)""")
+# `jupyter lab` runs the program jupyter-lab.
+_JUPYTER_COMMAND = re.compile(r"\bjupyter'? +'?(\w+)")
+_SHELL_COMMENT = re.compile(r"(?m)(^|\s)#.*")
+# A notebook has each line of a cell as a JSON string on a line of its own.
+_IMPORT_IN_NOTEBOOK = re.compile(r'(?m)^\s*"(\s*(?:from|import) [^\\"]*)')
 _WORD = re.compile(r"[\w./+-]+")
 
 
@@ -56,43 +66,61 @@ class Reader:
         self._cache.save()
 
 
+def _in_file(path: Path) -> Mentions:
+    is_data = path.stat().st_size > _BYTES_MAX and not path.name.endswith((".py", ".ipynb"))
+    text = "" if is_data else _text.searchable(path)
+    if path.name.endswith(".py") or re.match(r"#!.*python", text):
+        return in_python(text)
+    if path.name.endswith(".ipynb"):
+        # A notebook runs in that kernel, and IPython needs the second package to read it.
+        return in_python("\n".join([*_IMPORT_IN_NOTEBOOK.findall(text), "import ipykernel", "try: import nbformat"]))
+    if path.name.endswith(CONFIGURATIONS):
+        return Mentions([], [], _dotted_names(_SHELL_COMMENT.sub("", text)), [], loads_by_name=False)
+    return in_shell(text)
+
+
 def in_python(text: str) -> Mentions:
-    strings = [it.strip("'\"") for it in COMMENT_OR_STRING.findall(text) if it[0] != "#" and "\n" not in it]
+    """Statements are searched in the code without its comments and strings. Strings of one line may have names."""
     code = COMMENT_OR_STRING.sub("''", text).replace("\\\n", " ")
-    optional, required = set(_NAMED_IMPORT.findall(text)), set[str]()
-    for before, indent, module, listed in _IMPORT.findall(code):
-        names = re.findall(r"(?:^|[(,])\s*([\w.]+|\*)", listed)
-        prefix = module if not module or module.endswith(".") else f"{module}."
-        (optional if before or indent else required).update(prefix + name for name in names)
-    dotted = {it.partition(":")[0] for it in strings if _DOTTED.fullmatch(it.partition(":")[0])}
-    commands = strings if _STARTS_PROGRAMS.search(code) else []
-    words = {word for it in commands for word in _WORD.findall(it)[:1]}
-    words.update(word for it in strings if ".py" in it or ".sh" in it for word in _WORD.findall(it) if "." in word)
-    return Mentions(
-        sorted(required), sorted(optional), sorted(dotted), sorted(words), bool(_LOADS_BY_NAME.search(code))
-    )
+    strings = [it.strip("'\"") for it in COMMENT_OR_STRING.findall(text) if it[0] != "#" and "\n" not in it]
+    required, optional = _imports(code)
+    optional.update(_IMPORT_BY_CALL.findall(text))
+    # An entry point such as `a.b:main` names the module a.b.
+    names = set(filter(_DOTTED.fullmatch, (string.partition(":")[0] for string in strings)))
+    words = _programs_and_scripts(strings, starts_programs=bool(_STARTS_PROGRAMS.search(code)))
+    return Mentions(sorted(required), sorted(optional), sorted(names), sorted(words), bool(_LOADS_BY_NAME.search(code)))
 
 
 def in_shell(text: str) -> Mentions:
-    """A script may have Python in it, after `-c` or as a here-document."""
-    text = re.sub(r"(?m)(^|\s)#.*", "", text).replace("\\\n", " ")
+    """A script may have Python in it, after `-c` or as a here-document. Its imports count as optional."""
+    text = _SHELL_COMMENT.sub("", text).replace("\\\n", " ")
+    started = [f"{module}.__main__" for module in _MODULE_OPTION.findall(text)]
     inline = in_python(re.sub("['\"]", "\n", text))
-    modules = [f"{it}.__main__" for it in _MODULE_OPTION.findall(text)]
-    # `jupyter lab` runs the program jupyter-lab.
-    words = sorted({*_WORD.findall(text), *(f"jupyter-{it}" for it in re.findall(r"\bjupyter'? +'?(\w+)", text))})
-    return Mentions(modules, [*inline.required, *inline.optional], sorted(set(_DOTTED.findall(text))), words, False)
+    words = set(_WORD.findall(text))
+    words.update(f"jupyter-{command}" for command in _JUPYTER_COMMAND.findall(text))
+    return Mentions(started, inline.required + inline.optional, _dotted_names(text), sorted(words), loads_by_name=False)
 
 
-def _in_file(path: Path) -> Mentions:
-    file = path.name
-    is_data = path.stat().st_size > _BYTES_MAX and not file.endswith((".py", ".ipynb"))
-    text = "" if is_data else _text.searchable(path)
-    if file.endswith(".py") or re.match(r"#!.*python", text):
-        return in_python(text)
-    if file.endswith(".ipynb"):
-        lines = re.findall(r'(?m)^\s*"(\s*(?:from|import) [^\\"]*)', text)
-        # A notebook runs in that kernel, and IPython needs the second package to read it.
-        return in_python("\n".join([*lines, "import ipykernel", "try: import nbformat"]))
-    if file.endswith(CONFIGURATIONS):
-        return Mentions([], [], sorted(set(_DOTTED.findall(re.sub(r"(?m)(^|\s)#.*", "", text)))), [], False)
-    return in_shell(text)
+def _imports(code: str) -> tuple[set[str], set[str]]:
+    """Returns the required and the optional ones. Only a statement at the start of its line is required."""
+    required, optional = set[str](), set[str]()
+    for separator, indentation, module, listed in _IMPORT.findall(code):
+        prefix = module if not module or module.endswith(".") else f"{module}."
+        found = optional if separator or indentation else required
+        found.update(prefix + name for name in _IMPORTED_NAME.findall(listed))
+    return required, optional
+
+
+def _programs_and_scripts(strings: list[str], starts_programs: bool) -> set[str]:
+    """Any string may name a script. In code that starts programs, the first word of any string may be one."""
+    found = set[str]()
+    for string in strings:
+        if starts_programs:
+            found.update(_WORD.findall(string)[:1])
+        if ".py" in string or ".sh" in string:
+            found.update(word for word in _WORD.findall(string) if "." in word)
+    return found
+
+
+def _dotted_names(text: str) -> list[str]:
+    return sorted(set(_DOTTED.findall(text)))

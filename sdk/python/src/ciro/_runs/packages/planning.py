@@ -46,13 +46,20 @@ class Workers(NamedTuple):
     has_python: bool = True
 
 
-class Request(NamedTuple):
+class Listing(NamedTuple):
+    """What the files of requirements ask for."""
+
     # The files as messages name them; empty if there is none.
     shown: str
     wanted: FileRequirements
     # Why the installed versions are taken; empty while the files count.
     why_installed: str
+    # Whether the installed versions are taken if the files do not work.
     may_replace: bool
+
+
+class Request(NamedTuple):
+    listing: Listing
     used: imports.Used
     own: dict[str, Own]
     # The packages that conda installs.
@@ -79,20 +86,14 @@ class Plan(NamedTuple):
 
 
 def plan(request: Request, here: Installation) -> Plan:
-    wanted, workers = request.wanted, request.workers
+    listing, workers = request.listing, request.workers
+    wanted = listing.wanted
     uv = Uv(wanted.directory())
     uv.mix_with_pytorch(wanted.indexes("--extra-index-url"))
-    of_files = [
-        request.shown,
-        wanted.identity(),
-        wanted.needs_current_lock,
-        request.why_installed,
-        request.may_replace,
-        request.is_listed,
-    ]
+    of_files = [listing.shown, wanted.identity(), wanted.needs_current_lock, listing.why_installed, listing.may_replace]
     of_code = [sorted(it) for it in (request.used.certain, request.used.possible, request.used.missing)]
     of_home = [request.own, sorted(request.of_conda), here.stamp, here.home.version, str(request.root)]
-    name = name_for(_FORMAT, uv.stamp, workers, of_files, of_code, of_home)
+    name = name_for(_FORMAT, uv.stamp, workers, request.is_listed, of_files, of_code, of_home)
     known = Plan(*fields) if (fields := cache.load(name)) else None
     if known and _is_current(known, request, here):
         return known
@@ -124,7 +125,7 @@ def _is_current(plan: Plan, request: Request, here: Installation) -> bool:
 def _make_plan(request: Request, here: Installation, selector: Selector, target: Target) -> tuple[Plan, bool]:
     """Also returns false if a package was built from a directory, whose changes nothing tells."""
     workers, root = request.workers, request.root
-    if request.wanted or request.used.possible:
+    if request.listing.wanted or request.used.possible:
         log.warning("choosing the versions of the packages")
     selection, origin = _select(request, here, selector)
     selection = _with_fitting_torch(selection, selector, workers)
@@ -132,7 +133,7 @@ def _make_plan(request: Request, here: Installation, selector: Selector, target:
     torch = torch_builds.torch_in(lock, workers.platform)
     notes += _check_torch(torch, selection, workers)
 
-    directories = declared.installed_directories(root, request.wanted, selection.directories, here)
+    directories = declared.installed_directories(root, request.listing.wanted, selection.directories, here)
     compiled = [it for it in directories if builds.is_needed(it, workers.install)]
     own = declared.with_packages_in(directories, request.own, here, compiled if workers.install else [])
     fetched = reach.public_among(lock) - selection.choice.built.keys() if workers.install else set()
@@ -189,22 +190,23 @@ def _with_fitting_torch(selection: Selection, selector: Selector, workers: Worke
 
 
 def _select(request: Request, here: Installation, selector: Selector) -> tuple[Selection, str]:
-    why = request.why_installed or (_outdated(request, here) if request.may_replace else "")
+    listing = request.listing
+    why = listing.why_installed or (_outdated(request, here) if listing.may_replace else "")
     notes = []
     if not why:
         try:
             selection = selector.with_used(
-                selector.of_file(request.wanted), _with_companions(request, here, not request.is_listed)
+                selector.of_file(listing.wanted), _with_companions(request, here, not request.is_listed)
             )
         except UvFailed as error:
-            if not request.may_replace or error.is_of_the_network():
+            if not listing.may_replace or error.is_of_the_network():
                 raise
-            why = f"{request.shown} cannot be installed"
-            notes = [f"{request.shown} is not used, and `-r {request.shown}` shows all reasons: {error.summary()}"]
+            why = f"{listing.shown} cannot be installed"
+            notes = [f"{listing.shown} is not used, and `-r {listing.shown}` shows all reasons: {error.summary()}"]
         else:
             added = f", and {_some(selection.added)} that the code uses" if selection.added else ""
-            return selection, (request.shown or "the options of uv run") + added
-    nothing = selector.of_file(FileRequirements(request.wanted.directory(), request.root, here, None))
+            return selection, (listing.shown or "the options of uv run") + added
+    nothing = selector.of_file(FileRequirements(listing.wanted.directory(), request.root, here, None))
     selection = selector.with_used(nothing, _with_companions(request, here, True))
     selection.choice.notes[:0] = notes
     return selection, f"{INSTALLED} {why}"
@@ -212,12 +214,12 @@ def _select(request: Request, here: Installation, selector: Selector) -> tuple[S
 
 def _outdated(request: Request, here: Installation) -> str:
     """The code runs here with a later major version than the file pins, so its owner does not follow the file."""
-    for line in request.wanted.lines:
+    for line in request.listing.wanted.lines:
         pinned, name = re.match(r"[\w.-]+\s*==\s*((\d+)[\w.+]*)\s*$", line), name_in(line)
         if pinned and name in request.used.imported:
             version = here.packages[name].version
             if int(re.split(r"\D", version)[0] or 0) > int(pinned[2]):
-                return f"{request.shown} pins {name} {pinned[1]}, and this machine has {version}"
+                return f"{request.listing.shown} pins {name} {pinned[1]}, and this machine has {version}"
     return ""
 
 
@@ -227,7 +229,7 @@ def _with_companions(request: Request, here: Installation, has_no_list: bool) ->
     required = {name_in(line) for name in request.own if name in here.packages for line in here.packages[name].requires}
     more = (here.companions(used.imported) if has_no_list else set()) | (required & here.packages.keys())
     # Many older packages import this module without requiring it, since every environment had it.
-    if request.workers.install and (request.wanted or used.possible):
+    if request.workers.install and (request.listing.wanted or used.possible):
         more.update(here.providers("pkg_resources"))
     return used._replace(possible=used.possible | more - {CLIENT})
 
