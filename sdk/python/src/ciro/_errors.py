@@ -2,7 +2,7 @@
 
 import contextlib
 import pickle
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from typing_extensions import Self
@@ -51,6 +51,12 @@ def is_outage(error: BaseException) -> bool:
     if isinstance(error, ApiError):
         return error.status in (502, 503, 504) and error.code not in ("output_damaged", "output_unreachable")
     return isinstance(error, Unreachable)
+
+
+def first_of(names: Sequence[str], most: int) -> str:
+    """A list for a message, such as "a, b and 3 more"."""
+    more = f" and {len(names) - most} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more
 
 
 class VerificationError(CiroError):

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from . import _ciroignore, _credentials, _git, _ignore
-from ._errors import CiroError
+from ._errors import CiroError, first_of
 from ._functions.on_worker._ciro.tar import FIRST_ENTRY, header
 from ._ignore import Matcher, Pattern
 from ._transport import log
@@ -134,9 +134,8 @@ class Tree:
             warnings.warn(f"left out of {shown}, because only files and links to files are sent: {names}", stacklevel=1)
 
     def _named(self, paths: list[Path]) -> str:
-        first = sorted(paths, key=lambda path: len(path.parts))[:_NAMED_MAX]
-        more = f" and {len(paths) - len(first)} more" if len(paths) > len(first) else ""
-        return ", ".join(str(path.relative_to(self._root)) for path in first) + more
+        by_depth = sorted(paths, key=lambda path: len(path.parts))
+        return first_of([str(path.relative_to(self._root)) for path in by_depth], _NAMED_MAX)
 
 
 def pack(entries: Iterable[tuple[str, Path]], archive: "SupportsWrite[bytes]") -> None:

@@ -2,9 +2,10 @@
 
 import asyncio
 import signal
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
+from .._errors import CiroError
 from .._runs.screen import say
 from .main import interrupt
 
@@ -23,6 +24,15 @@ class Interrupts:
     def _note(self, *_: object) -> None:
         self.end_at_next()
         self._loop.call_soon_threadsafe(self.first.set)
+
+    async def cancel_when_asked(self, cancel: Callable[[], Awaitable[None]]) -> None:
+        await self.first.wait()
+        say(f"cancelling {self._name}; its files follow. Press Ctrl-C again to leave without them.")
+        try:
+            await cancel()
+            self.may_be_running = False
+        except CiroError as error:
+            say(f"error: {self._name} was not cancelled: {error.detail}")
 
     async def unless_first(self, step: Coroutine[Any, Any, T]) -> T | None:
         """None if Ctrl-C comes before the step's end."""

@@ -90,16 +90,7 @@ async def submit(transport: Transport, submission: dict[str, object]) -> Run:
 
 
 async def _until_end(transport: Transport, run: Run, interrupts: Interrupts, ports: Sequence[openssh.Port]) -> Run:
-    async def cancel_when_asked() -> None:
-        await interrupts.first.wait()
-        say(f"cancelling {run.name}; its files follow. Press Ctrl-C again to leave without them.")
-        try:
-            await cancel(transport, run.id)
-            interrupts.may_be_running = False
-        except CiroError as error:
-            say(f"error: {run.name} was not cancelled: {error.detail}")
-
-    beside = [asyncio.ensure_future(cancel_when_asked())]
+    beside = [asyncio.ensure_future(interrupts.cancel_when_asked(lambda: cancel(transport, run.id)))]
     if ports:
         beside.append(asyncio.ensure_future(sessions.forward_ports(transport, run, ports)))
     try:

@@ -98,17 +98,11 @@ async def _repeat(transport: Transport, wanted: Intent, earlier: Chosen) -> tupl
 
 
 async def _until_end(transport: Transport, sweep: str, currency: Currency, into: Path | None, skipped: set[str]) -> int:
-    async def cancel_when_asked() -> None:
-        await interrupts.first.wait()
-        say(f"cancelling {sweep}; its files follow. Press Ctrl-C again to leave without them.")
-        try:
-            await cancel_all(transport, await sweeps.runs_of(transport, sweep))
-            interrupts.may_be_running = False
-        except CiroError as error:
-            say(f"error: {sweep} was not cancelled: {error.detail}")
+    async def cancel() -> None:
+        await cancel_all(transport, await sweeps.runs_of(transport, sweep))
 
     interrupts = Interrupts(sweep)
-    cancelling = asyncio.ensure_future(cancel_when_asked())
+    cancelling = asyncio.ensure_future(interrupts.cancel_when_asked(cancel))
     try:
         code = await follow(transport, sweep, currency, into, skipped)
     finally:

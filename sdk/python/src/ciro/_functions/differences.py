@@ -8,7 +8,7 @@ import tarfile
 from collections.abc import Sequence
 from typing import IO, Any
 
-from .._errors import ApiError, VerificationError
+from .._errors import ApiError, VerificationError, first_of
 from .._keyed import Keyed
 from .._tasks import in_order
 from .._transport import Transport
@@ -75,8 +75,7 @@ async def of_fields(transport: Transport, job_id: str, fields: dict[str, Any]) -
         if not name.startswith(".ciro-"):
             paths += await _changed_paths(transport, name, before.get(name), now.get(name))
     if paths:
-        more = f" and {len(paths) - _NAMES_MAX} more" if len(paths) > _NAMES_MAX else ""
-        found.append(f"the file{'s' * (len(paths) > 1)} {printable(', '.join(paths[:_NAMES_MAX]))}{more}")
+        found.append(f"the file{'s' * (len(paths) > 1)} {printable(first_of(paths, _NAMES_MAX))}")
     given = [name for name in _PLAIN_OPTIONS if name in fields]
     return found + [f"the option {name}" for name in given if _texts_of(fields[name]) != _texts_of(old.get(name, []))]
 

@@ -7,7 +7,6 @@ same in any directory, on the client and on a worker.
 import functools
 import os
 import re
-import sys
 import urllib.parse
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -16,10 +15,7 @@ from typing import Any, NamedTuple
 import tomli_w
 from packaging import markers, tags, utils
 
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib  # type: ignore[import-not-found, unused-ignore]
+from .._toml import tomllib
 
 # Minor versions of glibc. Wheels for the first run on most workers, and the default image has the second.
 GLIBC, NEWER_GLIBC = 34, 39

@@ -8,7 +8,6 @@ Invariant: the name of a file is never asked of an index, nor is that of the pro
 
 import os
 import re
-import sys
 import urllib.parse
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -16,15 +15,11 @@ from typing import Any, NamedTuple
 
 from .. import _text
 from .._errors import CiroError
+from .._toml import tomllib
 from .._transport import log
 from .._uploads import digest_of
 from . import installed
 from .indexes import stamp_of
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib  # type: ignore[import-not-found, unused-ignore]
 
 _FILE = re.compile(r"[^\s@]*\.(txt|in|toml|lock|whl|cfg|ya?ml)|setup\.py|Pipfile|\.\.?|\.{0,2}/.*", re.IGNORECASE)
 # A package whose name ends as a file does.

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from packaging.version import VERSION_PATTERN
 
+from .._errors import first_of
 from .._transport import log
 from . import cache, installed, locks
 from .builder import Builder, failure_in
@@ -92,9 +93,8 @@ class Resolver:
     def install(self, choice: Choice, names: Collection[str], tree: Path) -> None:
         """Puts those of the lock's packages into `tree`."""
         lock = {name: entry for name, entry in choice.lock.items() if name in names}
-        log.warning(
-            "installing %s for the workers; this is done once", _some(_pins(locks.versions_in(lock)) or [*lock])
-        )
+        shown = _pins(locks.versions_in(lock)) or [*lock]
+        log.warning("installing %s for the workers; this is done once", first_of(shown, _NAMED_MAX))
         file = self._write("pylock.toml", [locks.text_of(lock[name] for name in lock if name not in choice.built)])
         target = self._target.options(locks.glibc_of(lock, self._target))
         options: list[str | Path] = ["--requirements", file, *target, "--link-mode=copy", "--target", tree]
@@ -219,7 +219,7 @@ class Resolver:
             here = installed.checkout_of(self._here[name]).get("commit-id")
             if locked and here and locked != here:
                 others.append(f"{name} at commit {locked[:8]} (here {here[:8]})")
-        return [f"workers get other versions than this machine has: {_some(others)}"] if others else []
+        return [f"workers get other versions than this machine has: {first_of(others, _NAMED_MAX)}"] if others else []
 
     def _steps_back(self, lock: Lock) -> list[str]:
         """Without dependencies, uv only lists versions, and builds nothing."""
@@ -254,13 +254,10 @@ def _note_on_compiled(compiled: list[str], first: dict[str, str], versions: dict
     """`first` has the versions that pip would take, unless a failed build kept uv from choosing any."""
     changed = [f"{name} {it} (not {first[name]})" for name, it in versions.items() if first.get(name, it) != it]
     changed = changed or [f"{name} {versions[name]}" for name in compiled if name in versions]
-    taken = _some(changed) or "older releases of the packages that need it"
-    return f"a release of {_some(compiled)} has no wheel and cannot be built as pure Python, so workers get {taken}"
+    taken = first_of(changed, _NAMED_MAX) or "older releases of the packages that need it"
+    named = first_of(compiled, _NAMED_MAX)
+    return f"a release of {named} has no wheel and cannot be built as pure Python, so workers get {taken}"
 
 
 def _pins(versions: dict[str, str]) -> list[str]:
     return [f"{name}=={version}" for name, version in versions.items()]
-
-
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:_NAMED_MAX]) + (f" and {len(names) - _NAMED_MAX} more" if names[_NAMED_MAX:] else "")

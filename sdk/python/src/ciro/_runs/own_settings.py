@@ -10,7 +10,6 @@ Invariants
 import json
 import os
 import re
-import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -18,11 +17,7 @@ from typing import Any
 from .. import _own_files, _text
 from .._errors import CiroError
 from .._login import login_path
-
-if sys.version_info >= (3, 11):
-    import tomllib
-else:
-    import tomli as tomllib  # type: ignore[import-not-found, unused-ignore]
+from .._toml import tomllib
 
 NAME = "ciro.toml"
 

@@ -13,7 +13,7 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-from ..._errors import CiroError
+from ..._errors import CiroError, first_of
 from ..._own_files import name_for
 from ..._packages import cache, gpus
 from ..._packages.indexes import Uv, UvFailed, complaint_about_lock
@@ -146,7 +146,7 @@ def _make_plan(request: Request, here: Installation, selector: Selector, target:
         notes += _check_torch(torch, selection, workers)
 
     if request.used.missing and origin.startswith(INSTALLED):
-        missing = _some(sorted(request.used.missing))
+        missing = first_of(sorted(request.used.missing), _NAMED_MAX)
         notes.append(f"the code imports {missing}, which is not installed here: install it, or name it in -r FILE")
     sources = (path for it in directories for path in (it, it / "src") if path.is_dir())
     made = Plan(
@@ -204,7 +204,7 @@ def _select(request: Request, here: Installation, selector: Selector) -> tuple[S
             why = f"{listing.shown} cannot be installed"
             notes = [f"{listing.shown} is not used, and `-r {listing.shown}` shows all reasons: {error.summary()}"]
         else:
-            added = f", and {_some(selection.added)} that the code uses" if selection.added else ""
+            added = f", and {first_of(selection.added, _NAMED_MAX)} that the code uses" if selection.added else ""
             return selection, (listing.shown or "the options of uv run") + added
     nothing = selector.of_file(FileRequirements(listing.wanted.directory(), request.root, here, None))
     selection = selector.with_used(nothing, _with_companions(request, here, True))
@@ -232,7 +232,3 @@ def _with_companions(request: Request, here: Installation, has_no_list: bool) ->
     if request.workers.install and (request.listing.wanted or used.possible):
         more.update(here.providers("pkg_resources"))
     return used._replace(possible=used.possible | more - {CLIENT})
-
-
-def _some(names: list[str]) -> str:
-    return ", ".join(names[:_NAMED_MAX]) + (f" and {len(names) - _NAMED_MAX} more" if names[_NAMED_MAX:] else "")
