@@ -1,7 +1,7 @@
 """Warns of what a batch has cost or risked needlessly. The rules are those of src/cli/money/batch_warnings.rs.
 
 * Each bill is rounded up to the smallest unit, which can be far more than a short job's time.
-* No rule of the market stops a stranger's first long run, so the timeout is the client's protection.
+* No rule of the market stops a stranger's first long attempt, so the timeout is the client's protection.
 
 Invariant: a single job and a trivial amount get no warning.
 """
@@ -14,10 +14,11 @@ from ._errors import CiroError
 from ._results import AsyncResult
 from ._transport import Transport, log
 
-_RISKY_RUNS = 30
-_TRIVIAL_RISK_CENTS = 500
-_PROPOSED_RUNS = 10
+# These timeouts are multiples of the longest attempt.
+_RISKY_FACTOR = 30
+_PROPOSED_FACTOR = 10
 _PROPOSED_MIN_SECS = 10
+_TRIVIAL_RISK_CENTS = 500
 
 # The results are complete, so they wait only this long for the currency of a warning.
 _CURRENCY_SECS = 3
@@ -70,8 +71,8 @@ class BatchWarnings:
         )
 
     def _of_timeout(self, currency: Currency) -> str | None:
-        proposed = max(math.ceil(self._longest_secs * _PROPOSED_RUNS), _PROPOSED_MIN_SECS)
-        is_far_too_long = self._timeout_secs > max(self._longest_secs * _RISKY_RUNS, proposed)
+        proposed = max(math.ceil(self._longest_secs * _PROPOSED_FACTOR), _PROPOSED_MIN_SECS)
+        is_far_too_long = self._timeout_secs > max(self._longest_secs * _RISKY_FACTOR, proposed)
         if not is_far_too_long or self._all_bids <= _TRIVIAL_RISK_CENTS * currency.cent():
             return None
         return (

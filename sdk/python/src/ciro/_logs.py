@@ -22,7 +22,7 @@ async def lines(transport: Transport, job_id: str, stream: str | None, follow: b
     job = await transport.call("GET", f"/jobs/{job_id}", {"consistency": "linearizable"})
     attempt = max(job["attempt"], 1)
     while True:
-        # With redundancy there is only the log of the run whose result counts.
+        # With redundancy there is only the log of the attempt whose result counts.
         query: dict[str, str | int] = {"attempt": attempt} if job["redundancy"] == 1 else {}
         try:
             async with contextlib.aclosing(_of_attempt(transport, job_id, query, stream, follow)) as merged:

@@ -354,8 +354,8 @@ class Executor(concurrent.futures.Executor):
             shared = frozenset[Large]().union(*(call.shared for call in job.calls))
             work = work._replace(large=shared, pool=self._pool, own=kind.own, is_awaited=True)
             work = work._replace(called_at=job.calls[0].made_at)
-            run = self._client._loop.start(self._run(work, job))
-            run.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, run)))
+            task = self._client._loop.start(self._run(work, job))
+            task.add_done_callback(lambda _: self._events.put(functools.partial(self._finish, job, task)))
 
     async def _run(self, work: Work, job: _Job) -> Group:
         """An abort interrupts a submission only in an outage, because its job must be cancelled."""
@@ -407,10 +407,10 @@ class Executor(concurrent.futures.Executor):
         vars(named).update(accepted=notice.ids, key=job.key, __notes__=[])
         return named.with_traceback(error.__traceback__)
 
-    def _finish(self, job: _Job, run: Future[Group]) -> None:
-        error, count = run.exception(), len(job.calls)
-        outcomes = [error] * count if error else run.result().outcomes
-        if not error and (duration_ms := run.result().duration_ms) is not None:
+    def _finish(self, job: _Job, task: Future[Group]) -> None:
+        error, count = task.exception(), len(job.calls)
+        outcomes = [error] * count if error else task.result().outcomes
+        if not error and (duration_ms := task.result().duration_ms) is not None:
             job.kind.function.secs_per_call = max(duration_ms, 1) / 1000 / count
         for call, outcome in zip(job.calls, outcomes, strict=True):
             if job.is_aborted:

@@ -40,7 +40,7 @@ def _fetched(jobs: AsyncJobs, per_job: list[int], options: FunctionOptions) -> A
 
 class _Fetched(AsyncCalls[Any]):
     async def _rows(self) -> Table:
-        """A repeated call has the seconds of its last run, and the price of all runs."""
+        """A repeated call has the seconds of its last job, and the price of all its jobs."""
         table = await super()._rows()
         for failed, repeat in self._used:
             for place, row in zip(failed, await repeat._rows(), strict=False):

@@ -119,12 +119,12 @@ def needs_gpu(options: FunctionOptions) -> bool:
 
 
 def price_within(budget: int, jobs: int, options: FunctionOptions) -> int:
-    """The highest price for each run with which all runs and checks stay within the budget."""
-    runs = Fraction(options.get("redundancy") or 1)
+    """The highest price for each attempt with which all attempts and checks stay within the budget."""
+    attempts = Fraction(options.get("redundancy") or 1)
     if is_checked(options):
         given = options["check"] if isinstance(options["check"], Mapping) else {}
         share = Fraction(math.ceil(Fraction(str(given.get("budget", 0.15))) * 1000), 1000)
         checks_all = share >= 1 or Fraction(str(given.get("max_wrong", 1))) < Fraction(1, 1000)
         most = _JUDGED_MAX if given.keys() & {"type", "args"} else _CHECKS_MAX
-        runs += most if checks_all else share
-    return budget // (runs * jobs)
+        attempts += most if checks_all else share
+    return budget // (attempts * jobs)

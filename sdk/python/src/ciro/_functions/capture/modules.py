@@ -156,7 +156,7 @@ def _write_source(to: Path, name: Path, path: Path, content: bytes) -> None:
     to.write_bytes(content)
     with contextlib.suppress(FileNotFoundError):
         shutil.copymode(path, to)
-    # Before Python 3.11, the bytecode of a set differs from run to run.
+    # Before Python 3.11, the bytecode of a set differs from process to process.
     if sys.version_info >= (3, 11):
         _add_bytecode(to, name.as_posix())
 
