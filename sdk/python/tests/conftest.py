@@ -157,8 +157,12 @@ def no_settings_of_this_user(monkeypatch, tmp_path):
 
 
 def until(check, seconds=120):
+    """A check that starts a program leaves half of the time to the work that it waits for."""
     deadline = time.monotonic() + seconds
-    while not (found := check()):
-        assert time.monotonic() < deadline, "the condition never held"
-        time.sleep(0.05)
-    return found
+    while True:
+        began = time.monotonic()
+        if found := check():
+            return found
+        now = time.monotonic()
+        assert now < deadline, "the condition never held"
+        time.sleep(min(max(now - began, 0.05), 1))
