@@ -113,7 +113,7 @@ def test_real_gpu_shows_its_load_and_goes_to_its_owner_first(tmp_path):
         with subprocess.Popen(own, cwd=user.project, env=os.environ | {"PYTHONPATH": PACKAGES}) as owner:
             until(lambda: "uses the GPU" in json.dumps(pc.status()["causes"]))
             user.run(*options, "--detach", "true")
-            assert "whose owner has been using the GPU" in user("ps").stderr
+            until(lambda: "whose owner has been using the GPU" in user("ps").stderr)
             owner.kill()
         until(lambda: '"completed"' in lab.devnet.administer("--json", "job", "get", user.name))
 
