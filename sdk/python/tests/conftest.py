@@ -24,6 +24,20 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 os.environ["DEFER_PYDANTIC_BUILD"] = "false"
 
 
+# The files that take longest. They begin first, so that no process of xdist ends long after the others.
+SLOWEST = "sweeps run_gpus pools_cases run shell_cases run_packages sandbox functions projects ssh executor".split()
+
+
+def pytest_configure(config):
+    # Otherwise xdist begins with the files that have the most tests.
+    config.option.loadscopereorder = False
+
+
+def pytest_collection_modifyitems(items):
+    places = {f"test_{name}.py": place for place, name in enumerate(SLOWEST)}
+    items.sort(key=lambda item: places.get(item.path.name, len(places)))
+
+
 class Devnet:
     def __init__(self, directory):
         self.directory = directory
@@ -46,6 +60,10 @@ class Devnet:
 
     def nodes(self):
         return json.loads(self("status", "--json"))["nodes"]
+
+    def p2p_addresses(self):
+        """Read from the file, as `urls` are."""
+        return (self.directory / "members").read_text().split(",")
 
     def workers(self):
         return json.loads(self("status", "--json"))["workers"]
@@ -95,8 +113,9 @@ def running_apart(directory):
         yield devnet
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def devnet(tmp_path_factory):
+    """It ends with its file, because three idle nodes of a debug build take a fifth of a core."""
     with running(tmp_path_factory.mktemp("devnet"), 3, *["--containers"] * bool(IMAGE)) as devnet:
         yield devnet
 
@@ -156,13 +175,16 @@ def no_settings_of_this_user(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
 
 
-def until(check, seconds=120):
-    """A check that starts a program leaves half of the time to the work that it waits for."""
+def until(check, seconds=120, about=str):
+    """A check that starts a program leaves half of the time to the work that it waits for.
+
+    `about` returns a text for the message of a failure.
+    """
     deadline = time.monotonic() + seconds
     while True:
         began = time.monotonic()
         if found := check():
             return found
         now = time.monotonic()
-        assert now < deadline, "the condition never held"
+        assert now < deadline, f"the condition never held {about()}"
         time.sleep(min(max(now - began, 0.05), 1))

@@ -69,7 +69,7 @@ class Pc:
 
     def start(self, **env):
         env = {**os.environ, "PATH": f"{self.directory}:{os.environ['PATH']}", "RUST_LOG": "warn", **env}
-        command = [*self.command, f"--coordinator={self.lab.devnet.nodes()[0]['p2p']}"]
+        command = [*self.command, f"--coordinator={self.lab.devnet.p2p_addresses()[0]}"]
         self.process = subprocess.Popen(command, cwd=self.directory, env=env)
 
     def stop(self):

@@ -22,7 +22,7 @@ def worker(devnet, url, server="", more=""):
         program = Path(os.environ["CIRO_BIN_DIR"], "ciro-worker")
         # Otherwise the next test would see this worker's models until its heartbeats are missed.
         command = [program, "--leave", "--config", config, "--data-dir", f"{directory}/data"]
-        command += ["--network", "ciro-devnet", *(f"--coordinator={node['p2p']}" for node in devnet.nodes())]
+        command += ["--network", "ciro-devnet", *(f"--coordinator={it}" for it in devnet.p2p_addresses())]
         process = subprocess.Popen(command, env={**os.environ, "RUST_LOG": "warn"})
         try:
             described = Path(directory, "data/worker.json")

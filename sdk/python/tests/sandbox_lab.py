@@ -70,7 +70,7 @@ class Pc:
         self.program = Path(os.environ["CIRO_BIN_DIR"], "ciro-worker")
         script = Path(__file__).with_name("programs") / "lab_pc.sh"
         self.command = ["unshare", "--mount", "sh", script, self.directory, self.program, lab.name_server]
-        self.command += [f"--coordinator={lab.devnet.nodes()[0]['p2p']}"]
+        self.command += [f"--coordinator={lab.devnet.p2p_addresses()[0]}"]
         invitation = lab.devnet.administer("worker", "invite")
         self.env = {"PATH": f"{self.directory}/bin:/usr/sbin:/usr/bin:/sbin:/bin", **env}
         if HAS_REAL_GPU:

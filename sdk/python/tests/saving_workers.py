@@ -27,7 +27,7 @@ class Worker:
         (directory / "worker.toml").write_text(CONFIG.format(directory=directory, command=command, more=more))
         self.data = directory / "data"
         self.command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-worker"), "--config", directory / "worker.toml"]
-        self.network = ["--network", "ciro-devnet", *(f"--coordinator={node['p2p']}" for node in devnet.nodes())]
+        self.network = ["--network", "ciro-devnet", *(f"--coordinator={it}" for it in devnet.p2p_addresses())]
         self.start()
 
     def start(self):

@@ -57,7 +57,7 @@ class Worker:
         }
         program = Path(os.environ["CIRO_BIN_DIR"], "ciro-worker")
         self.command = [program, "--config", devnet.directory / "worker.toml", "--data-dir", data]
-        self.network = ["--network", "ciro-devnet", f"--coordinator={devnet.nodes()[0]['p2p']}"]
+        self.network = ["--network", "ciro-devnet", f"--coordinator={devnet.p2p_addresses()[0]}"]
         self.process = None
 
     def start(self):

@@ -46,7 +46,7 @@ def gpu_worker(devnet, cuda, capability="8.9"):
     (home / "worker.toml").write_text(config)
     command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-worker"), "--config=worker.toml", "--data-dir=data", "--leave"]
     env = {**os.environ, "PATH": f"{home}:{os.environ['PATH']}", "RUST_LOG": "error"}
-    with subprocess.Popen([*command, f"--coordinator={devnet.nodes()[0]['p2p']}"], cwd=home, env=env) as process:
+    with subprocess.Popen([*command, f"--coordinator={devnet.p2p_addresses()[0]}"], cwd=home, env=env) as process:
         try:
             until((home / "data/worker.json").exists)
             yield

@@ -348,6 +348,6 @@ def test_a_new_worker_refuses_a_directory_whose_files_it_would_delete(devnet, tm
     Path("work").mkdir()
     Path("work/thesis").touch()
     command = [Path(os.environ["CIRO_BIN_DIR"], "ciro-worker"), "--noop", "--data-dir", tmp_path]
-    command.append(f"--coordinator={devnet.nodes()[0]['p2p']}")
+    command.append(f"--coordinator={devnet.p2p_addresses()[0]}")
     said = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert "would delete them" in said.stderr and Path("work/thesis").exists()
