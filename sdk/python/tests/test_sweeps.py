@@ -47,11 +47,14 @@ def lab(tmp_path_factory):
 
 @pytest.fixture
 def ann(lab):
-    user = lab.user(f"ann-{os.urandom(3).hex()}")
+    client = f"ann-{os.urandom(3).hex()}"
+    user = lab.user(client)
     user.write({"train.py": TRAIN, "evaluate.py": EVALUATE})
     user.gate = user.home / "gate"
     user.waits = ["--env", f"GATE={bytes(user.gate).hex()}"]
-    return user
+    yield user
+    # The runs of a failed test would keep the only GPU from the later ones.
+    lab.devnet.administer("job", "cancel-all", "--client", client)
 
 
 def table(user, name, *options):
@@ -206,14 +209,14 @@ def test_in_a_sandbox_a_resumed_run_repeats_only_the_interrupted_command_and_a_c
 
 def test_ctrl_c_cancels_a_sweep_and_its_commands_save(ann):
     def ready_commands():
+        assert process.poll() is None, process.shown()
         numbers = re.findall(r"\[n=(\d)\] ready", ann("logs", ann.name, code=None).stdout)
         return numbers if len(numbers) == 2 else None
 
     line = "trap 'echo {n} >saved; exit 0' INT; echo ready; sleep 600"
     with ann.running(*OPTIONS, "--each", "n=1..4", "--per-gpu", "2", "sh", "-c", line) as process:
-        until(lambda: "is submitted" in process.shown())
-        # The lab has one GPU, and the second run gets it if the worker's bid for the first one is late.
-        ready = until(ready_commands)
+        # The lab has one GPU, and nothing promises it to the first run.
+        ready = until(ready_commands, about=process.shown)
         process.send_signal(signal.SIGINT)
         assert process.wait(120) == 130
     assert column(table(ann, ann.name), "state") == ["cancelled"] * 4
