@@ -126,6 +126,7 @@ def test_a_sweep_gives_one_table_and_a_retry_repeats_only_its_failures(ann):
     assert column(table(ann, sweep), "loss") == [0.5, 10, 1, 20]
 
 
+@pytest.mark.long
 def test_a_retry_keeps_the_input_the_placeholders_and_the_directory_of_its_sweep(ann):
     ann.write({"in.txt": "3\n"})
     line = ["--each", "n=1,2", "--env", "N={n}", "sh", "-c", "echo '{\"n\": '$(cat)'}' >metrics.json; test $N != $BAD"]
@@ -187,6 +188,7 @@ if [ {n} = 2 ] && [ "$(wc -l <attempts)" = 1 ]; then echo waiting; sleep 100; fi
 """
 
 
+@pytest.mark.long
 def test_in_a_sandbox_a_resumed_run_repeats_only_the_interrupted_command_and_a_crash_spoils_no_other(tmp_path):
     with sandbox_lab(tmp_path) as lab:
         pc, ann = lab.pc("pc"), lab.user("ann")
@@ -224,7 +226,7 @@ def test_ctrl_c_cancels_a_sweep_and_its_commands_save(ann):
         assert ann.fetched(f"{ann.name}/n={number}") == {"saved": f"{number}\n"}
 
 
-@pytest.mark.parametrize("padding", [0, pytest.param(300 << 10, marks=pytest.mark.long), 33 << 20])
+@pytest.mark.parametrize("padding", [0, *(pytest.param(it, marks=pytest.mark.long) for it in (300 << 10, 33 << 20))])
 def test_an_evaluation_waits_in_the_cluster_for_the_final_model(ann, lab, padding):
     options = [*OPTIONS, "--detach", *ann.waits, "--env", "FAILS=2", "--env", f"PADDING={padding}"]
     training = ann.run(*options, "--each", "seed=1,2", "python", "train.py", "{seed}").stdout.strip()
