@@ -10,7 +10,7 @@ use crate::award::AwardBody;
 use crate::checks::CheckBody;
 use crate::job_error::ErrorBody;
 use crate::job_events::TransitionBody;
-use crate::runs::RunBody;
+use crate::parallel_attempts::RunBody;
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Explanation {

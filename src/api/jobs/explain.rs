@@ -59,7 +59,7 @@ use ciro_bodies::award::AwardBody;
 use ciro_bodies::checks::{self, CheckBody};
 use ciro_bodies::job_error::ErrorBody;
 use ciro_bodies::job_events::TransitionBody;
-use ciro_bodies::runs::{RunBody, progress};
+use ciro_bodies::parallel_attempts::{RunBody, progress};
 
 pub async fn get(api: Api, request: Request) -> Result<Response, Problem> {
     let id = request.job()?;

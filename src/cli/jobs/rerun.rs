@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use ciro_bodies::job::JobBody;
-use ciro_bodies::runs::RunBody;
+use ciro_bodies::parallel_attempts::RunBody;
 use ciro_domain::JobState;
 use futures::{StreamExt, stream};
 use serde_json::json;
