@@ -1,4 +1,4 @@
-//! The parallel runs of one job, as clients see them.
+//! The parallel attempts of a job with redundancy, as clients see them. The API calls them `runs`.
 
 use ciro_domain::Job;
 use ciro_domain::jobs::attempt::{Attempt, Vote};
@@ -50,7 +50,7 @@ pub struct RunBody {
 }
 
 impl RunBody {
-    /// `None` for a job without redundancy, whose only run is described by the job itself.
+    /// `None` for a job without redundancy, whose only attempt is described by the job itself.
     pub fn all(job: &Job, is_free: bool) -> Option<Vec<Self>> {
         (job.spec.redundancy > 1).then(|| job.attempts.iter().map(|it| Self::of(job, it, is_free)).collect())
     }
@@ -98,7 +98,7 @@ fn state(job: &Job, attempt: &Attempt) -> &'static str {
     }
 }
 
-/// The progress of the runs of a job with redundancy, as text; empty for other jobs.
+/// The progress of the attempts of a job with redundancy, as text; empty for other jobs.
 pub fn progress(job: &Job) -> String {
     if job.spec.redundancy <= 1 || job.state.is_final() {
         return String::new();

@@ -2,20 +2,22 @@
 //! This folder has every change of the state. It may use `basics`, `membership`, `access`, `files`, `jobs`, `journal`,
 //! `market`, `money`, `trust`, `workers`, `command` and `state`.
 //!
-//! The commands of a record are applied in order, and each sees the effect of those before it. A rejected
-//! command changes nothing. After the last command, the state is cut back to its limits, and every changed
-//! record enters the rolling hash. Once two nodes differ anywhere, their hashes differ from then on.
+//! The commands of an entry are applied in order, and each sees the effect of those before it. A rejected
+//! command changes nothing. After the last command, the state is cut back to its limits, and everything that
+//! has changed enters the rolling hash.
+//! Once two nodes differ anywhere, their hashes differ from then on.
 //!
 //! Invariants
 //!
-//! * Deterministic: only the state and the record are read.
-//! * The clock never runs backwards, whatever time a record has.
+//! * Deterministic: only the state and the entry are read.
+//! * The clock never runs backwards, whatever time an entry has.
 //! * Every change of a job goes through [`Applier::change`], which updates the indexes. Every change of its
 //!   state or workers goes through [`Applier::transition`], which also writes history and journal.
 
 mod access;
 mod accounts;
 mod attempt_end;
+mod awards;
 mod batches;
 mod blame;
 mod books;
@@ -79,7 +81,7 @@ use crate::workers::matching::Class;
 /// Maximum length of an error's detail and of a reason, in bytes. Longer text is cut at a character boundary.
 const DETAIL_MAX: usize = 4 << 10;
 
-/// Position of a record in the log.
+/// The position of an entry in the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Position {
     pub index: u64,
@@ -90,21 +92,27 @@ impl State {
     /// Applies one log entry and returns one reply per command, in order.
     ///
     /// The caller must apply each entry exactly once, in log order.
-    pub fn apply(&mut self, position: Position, record: &LogEntry) -> Vec<Reply> {
-        let gap_ms = record.at.since(self.now);
-        self.now = self.now.max(record.at);
+    pub fn apply(&mut self, position: Position, entry: &LogEntry) -> Vec<Reply> {
+        // The clock moves on, and the jobs whose retry is due enter the queue.
+        let gap_ms = entry.at.since(self.now);
+        self.now = self.now.max(entry.at);
         let jobs = &self.jobs;
         self.index.promote(self.now, self.level, &mut self.shares, |id| jobs.get(&id));
+
+        // Whatever else depends on the time catches up.
         let mut applier = Applier { state: self, position, touched: Touched::default(), released: BTreeSet::new() };
-        applier.discount_stop(gap_ms);
-        applier.end_lost_time();
+        applier.postpone_expiry_after_stop(gap_ms);
+        applier.note_time_lost_by_restore();
         applier.decay_reputations();
-        let replies: Vec<Reply> = record.commands.iter().map(|command| applier.whole_command(command)).collect();
+
+        let replies: Vec<Reply> = entry.commands.iter().map(|command| applier.whole_command(command)).collect();
+
+        // The state is cut back to its limits, and the changes enter the hash.
         applier.strip_evidence();
         applier.archive();
         let touched = applier.touched;
         self.journal.trim(self.limits.journal_keep, self.limits.journal_max);
-        self.advance(position, record.at, &touched, &replies);
+        self.advance(position, entry.at, &touched, &replies);
         if self.cluster_id == 0 {
             self.cluster_id = name_of(&self.hash);
         }
@@ -122,11 +130,12 @@ struct Applier<'a> {
     state: &'a mut State,
     position: Position,
     touched: Touched,
-    /// The clients with an excess whose balances the current command may have changed.
+    /// The clients with an *excess* whose balances the current command may have changed. An excess is money that running
+    /// jobs had reserved when an administrator lowered the balance. It is taken back as soon as they release it.
     released: BTreeSet<ClientId>,
 }
 
-/// The parts of the state that a record changed or removed.
+/// The parts of the state that an entry has changed or removed.
 #[derive(Default)]
 struct Touched {
     jobs: BTreeSet<JobId>,
@@ -183,6 +192,7 @@ impl Touched {
 }
 
 impl Applier<'_> {
+    /// Applies a command, and takes back the money that it has released before the next command can use it.
     fn whole_command(&mut self, command: &Command) -> Reply {
         let reply = self.command(command);
         self.take_back_excesses();

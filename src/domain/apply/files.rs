@@ -55,8 +55,8 @@ impl Applier<'_> {
         Ok(Applied::Files)
     }
 
-    /// `gap_ms` is the time since the last entry of the log.
-    pub(super) fn discount_stop(&mut self, gap_ms: u64) {
+    /// Files do not age while the cluster is stopped. `gap_ms` is the time since the last entry of the log.
+    pub(super) fn postpone_expiry_after_stop(&mut self, gap_ms: u64) {
         if gap_ms > IDLE_MS + IDLE_MS / 2 && self.state.follows(Rule::FilesAgeWhileRunning) {
             self.state.files.postpone_expiry(gap_ms);
         }
@@ -143,7 +143,7 @@ impl Applier<'_> {
     }
 
     /// Lets a result wait until its output is copied from the worker. The first result of an attempt counts.
-    pub(super) fn produce(&mut self, result: &Complete) -> Reply {
+    pub(super) fn await_copy_of_output(&mut self, result: &Complete) -> Reply {
         let (id, attempt) = (result.job, result.attempt);
         self.current_attempt(id, attempt, Some(result.worker))?;
         if self.state.files.produced_by(id, attempt).is_some() {

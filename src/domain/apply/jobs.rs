@@ -1,4 +1,4 @@
-//! Commands on jobs: submission, award, attempts, end.
+//! Commands on jobs: submission, the reports about attempts, and the end.
 //!
 //! Every message about an attempt carries its number. [`Applier::current_attempt`] rejects those about attempts that
 //! are not in force.
@@ -7,25 +7,21 @@ use std::sync::Arc;
 
 use super::{Applier, cut};
 use crate::basics::feature_level::{EXTENSIONS, Rule};
-use crate::basics::ids::{Digest, JobId, Price, WorkerId};
+use crate::basics::ids::{Digest, JobId, WorkerId};
 use crate::basics::time::Timestamp;
 use crate::command::{Applied, Rejection, Reply};
 use crate::files::RATE_MIN;
-use crate::jobs::attempt::{Attempt, AttemptVote, Vote};
+use crate::jobs::attempt::{Attempt, Vote};
 use crate::jobs::attempt_end::End;
 use crate::jobs::extension::JobExtension;
 use crate::jobs::job::{Award, Cause, Job, JobError, JobSpec, JobState, Outcome, Source, Transition};
 use crate::jobs::messages::{Complete, Submit};
 use crate::jobs::phase::Phase;
 use crate::journal::Event;
-use crate::market::auction::{PackedEvidence, verify};
 use crate::market::fair_queueing::{Owner, share};
-use crate::market::score::weights;
 use crate::money::chain::Policy;
 use crate::state::index::{IndexEntries, text_bytes};
-use crate::workers::matching::misfits;
-use crate::workers::reputation::{Fact, is_banned, is_late};
-use crate::workers::worker::{Liveness, Worker};
+use crate::workers::reputation::{Fact, is_late};
 
 impl Applier<'_> {
     pub(super) fn submit(&mut self, submit: &Submit) -> Reply {
@@ -190,100 +186,6 @@ impl Applier<'_> {
         self.change(id, |job| job.note_calls(note))
     }
 
-    /// If the job's balance cannot pay for the award, that is noted, and the job is unchanged.
-    pub(super) fn assign(
-        &mut self,
-        id: JobId,
-        attempt: u32,
-        worker: WorkerId,
-        price: Price,
-        lease_ms: u64,
-        evidence: Option<&PackedEvidence>,
-    ) -> Reply {
-        let job = self.job(id)?;
-        let now = self.state.now;
-        if job.state.is_final() {
-            return Err(Rejection::Finished { job: id, state: job.state });
-        }
-        let overdue = job.spec.deadline.is_some_and(|deadline| deadline <= now);
-        if !job.needs_attempt() || job.next_attempt_at > now || overdue || !self.state.has_vote_capacity(job) {
-            return Err(Rejection::NotOpen { job: id });
-        }
-        let next = next_attempt(job);
-        if attempt != next {
-            return Err(Rejection::StaleAttempt { job: id, sent: attempt, current: next });
-        }
-        if let Some(most) = job.ceiling(now).filter(|most| price > *most) {
-            return Err(Rejection::Invalid(format!("price {price} is above the job's ceiling {most}")));
-        }
-        evidence
-            .map_or(Ok(()), |sealed| check_evidence(job, now, worker, price, sealed))
-            .map_err(Rejection::Invalid)?;
-        let known = self.state.workers.get(&worker).ok_or(Rejection::UnknownWorker(worker))?;
-        self.check_available(known, job, evidence).map_err(|why| Rejection::NotAvailable { worker, why })?;
-        self.check_holding(job)?;
-        if let Some(needed) = self.unpayable(job, known, price) {
-            self.note_shortage(id, Some(needed));
-            return Ok(Applied::Unchanged);
-        }
-        let is_redundant = job.spec.redundancy > 1;
-        let (region, country) = (known.location.region.clone(), known.location.country.clone());
-        let voting = is_redundant.then(|| Box::new(AttemptVote { region, country, ..AttemptVote::default() }));
-        let evidence = evidence.cloned();
-        let lease_until = now.after_ms(lease_ms);
-        let award = Award { worker, price, assigned_at: now, started_at: None, lease_until, evidence };
-        let (is_trusted, address) = (known.standing.is_trusted, known.capabilities.payout_address);
-        let (token_prices, level) = (known.capabilities.token_prices(&job.spec), self.state.level);
-        let is_billed_by_time = self.state.access.is_closed() && known.capabilities.rent(&job.spec).0 > 0;
-        let lot = if job.spec.check().is_some() { self.enter_lot(id, worker)? } else { None };
-        self.evict_disconnected_attempt(id)?;
-        self.note_shortage(id, None);
-        self.choose_start(id, attempt, worker)?;
-        self.transition(id, Some(attempt), Cause::Awarded, |job| {
-            job.attempt = attempt;
-            // Most jobs never have a second attempt.
-            job.attempts.reserve_exact(1);
-            job.attempts.push(Attempt { number: attempt, award, voting });
-            job.spec.change_checking(|checking| checking.lot = lot);
-            job.spec.meter_by_default(is_billed_by_time);
-            job.record_payee(worker, address);
-            if token_prices.is_some() {
-                job.change_tokens(attempt, |it| it.prices = token_prices);
-            }
-            if is_trusted {
-                job.set_trusted(attempt, true, level);
-            }
-            job.state = job.state_of_attempts();
-        })
-    }
-
-    /// Fails with the reason if a worker cannot get a job. Its current load is not in the log, so only the leader
-    /// checks that requirement.
-    fn check_available(&self, worker: &Worker, job: &Job, evidence: Option<&PackedEvidence>) -> Result<(), String> {
-        let max = worker.capabilities.max_parallel_jobs;
-        match worker.verdict {
-            Liveness::Online => {}
-            Liveness::Unhealthy => return Err("it is unhealthy".to_owned()),
-            Liveness::Offline => return Err("it is offline".to_owned()),
-        }
-        if worker.draining {
-            return Err("it is draining".to_owned());
-        }
-        if is_banned(worker, self.state.now) {
-            return Err("it is banned".to_owned());
-        }
-        if job.has_worker(worker.id) {
-            return Err("it has a run of the job already".to_owned());
-        }
-        if self.state.free_slots(worker) == 0 && !self.state.has_waiting_slot(worker, job, evidence) {
-            return Err(format!("it holds its most of {max} jobs"));
-        }
-        if let Some(wanted) = job.spec.resources().filter(|wanted| !self.state.free_resources(worker).covers(*wanted)) {
-            return Err(format!("resources: wanted {wanted}, free {}", self.state.free_resources(worker)));
-        }
-        misfits(&job.spec, worker, None).first().map_or(Ok(()), |misfit| Err(misfit.to_string()))
-    }
-
     pub(super) fn started(&mut self, id: JobId, number: u32, worker: WorkerId) -> Reply {
         let (_, attempt) = self.current_attempt(id, number, Some(worker))?;
         if attempt.award.started_at.is_some() {
@@ -336,14 +238,15 @@ impl Applier<'_> {
     }
 
     pub(super) fn complete(&mut self, complete: &Complete) -> Reply {
-        if self.job(complete.job)?.has_taken(complete) {
+        let is_repeated = self.job(complete.job)?.has_taken(complete);
+        if is_repeated {
             return Ok(Applied::Unchanged);
         }
         if let Some(reply) = self.fail_without_verdict(complete) {
             return reply;
         }
-        let is_copied = complete.kept_size > 0 && self.state.level >= EXTENSIONS;
-        if is_copied { self.produce(complete) } else { self.accept_result(complete) }
+        let needs_copy = complete.kept_size > 0 && self.state.level >= EXTENSIONS;
+        if needs_copy { self.await_copy_of_output(complete) } else { self.accept_result(complete) }
     }
 
     /// The time at which an attempt would have ended without outages, and without the transfers of its files on the
@@ -450,19 +353,7 @@ impl Applier<'_> {
     }
 }
 
-/// Checks that the evidence of an award proves it: see [`verify`].
-fn check_evidence(
-    job: &Job,
-    now: Timestamp,
-    worker: WorkerId,
-    price: Price,
-    sealed: &PackedEvidence,
-) -> Result<(), String> {
-    let evidence = sealed.open(worker, price).ok_or("the evidence of the award can not be read")?;
-    verify(job.ceiling(now), &weights(&job.spec), worker, price, &evidence)
-}
-
-fn next_attempt(job: &Job) -> u32 {
+pub(super) fn next_attempt(job: &Job) -> u32 {
     job.attempt.saturating_add(1)
 }
 

@@ -17,7 +17,7 @@ impl Applier<'_> {
     }
 
     /// The first log entry of a restored cluster shows how much time was lost.
-    pub(super) fn end_lost_time(&mut self) {
+    pub(super) fn note_time_lost_by_restore(&mut self) {
         if self.state.ledger.books.repairs.end_lost_time(self.state.now) {
             self.touched.access = true;
         }
@@ -27,7 +27,7 @@ impl Applier<'_> {
     pub(super) fn adopt_lost_time(&mut self) {
         if let Some(from) = self.state.books().restored_from() {
             self.state.ledger.books.repairs.begin_lost_time(from);
-            self.end_lost_time();
+            self.note_time_lost_by_restore();
         }
     }
 

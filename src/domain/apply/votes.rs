@@ -1,5 +1,8 @@
 //! Votes on the result of a job with redundancy.
 //!
+//! A *voting round* is the attempts whose results are compared with each other. If they reach no majority, the round ends,
+//! and the job is retried with a new one.
+//!
 //! Workers that voted with the majority are rated as if they had run the job alone; workers that voted for another
 //! output are rated for a wrong result. Attempts without a vote at the decision are not rated, nor are the votes of a
 //! round without a majority, since nobody knows which result was right.
@@ -54,6 +57,7 @@ impl Applier<'_> {
             Tally::Fails(error) => {
                 self.finish(id, last, JobState::Failed, Cause::Failed, |job| job.error = Some(error.into()))
             }
+            // The vote is split. One more attempt may break the tie, if a further worker exists.
             Tally::Hung
                 if self.state.level >= MARKET
                     && extra_attempts < EXTRA_ATTEMPTS_MAX
@@ -73,17 +77,19 @@ impl Applier<'_> {
         self.state.workers().filter(takes_jobs).filter(|it| !job.has_worker(it.id) && may_win(&job.spec, it, None))
     }
 
-    /// Ends a round that has found no worker for a long time. From feature level 4 on it continues while it waits for a
-    /// proven worker that is only busy, and its votes count if they waited for a trusted attempt that has failed.
+    /// Handles a voting round that has found no worker for its missing attempts for a long time.
     pub(super) fn end_stalled_round(&mut self, id: JobId) -> Reply {
         let job = self.job(id)?;
         let now = self.state.now;
         let is_busy = |worker: &Arc<Worker>| worker.is_proven() && self.state.jobs_of(worker.id).is_some();
         match job.tally() {
             _ if self.state.level < MARKET => self.end_round_undecided(id),
+            // The votes were waiting for a trusted worker, whose attempt has failed. Now they decide.
             Tally::Agreed(_) | Tally::Fails(_) => {
-                self.count_votes(id, job.attempts.iter().rfind(|it| it.vote().is_some()).map(|it| it.number))
+                let last_voter = job.attempts.iter().rfind(|attempt| attempt.vote().is_some());
+                self.count_votes(id, last_voter.map(|attempt| attempt.number))
             }
+            // A proven worker is only busy, so the round keeps waiting for it.
             _ if job.needs_attempt() && self.voters_left(job).any(is_busy) => {
                 self.change(id, |job| job.next_attempt_at = now)
             }
@@ -135,8 +141,8 @@ impl Applier<'_> {
     /// Ends a round without a majority: the next round follows, or the job fails.
     fn end_round_undecided(&mut self, id: JobId) -> Reply {
         let job = self.job(id)?;
-        let round = u32::try_from(job.redundancy()).unwrap_or(u32::MAX);
-        let failures = job.failures.saturating_add(round).min(job.failures_max());
+        let attempts_of_round = u32::try_from(job.redundancy()).unwrap_or(u32::MAX);
+        let failures = job.failures.saturating_add(attempts_of_round).min(job.failures_max());
         let delay = retry_delay_ms(&job.spec.retry, id, job.rounds(failures));
         let error = no_quorum(job);
         if failures >= job.failures_max() {

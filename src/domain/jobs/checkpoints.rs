@@ -178,9 +178,11 @@ impl Job {
         let earlier = self.saved_lines().filter(|line| line.attempt.number < attempt.number);
         let spent: Price = earlier.map(|line| line.amount).sum();
         let left = self.spec.max_price.map_or(u128::MAX, |most| most.0.saturating_sub(spent.0));
-        let hourly =
-            self.hourly_part(attempt).filter(|_| self.spec.saves()).map_or(attempt.award.price, |part| part.amount);
-        bought_ms(hourly, Price(left).minus(attempt.award.price.minus(hourly)), self.spec.timeout_secs)
+        let hourly_part = self.hourly_part(attempt).filter(|_| self.spec.saves());
+        let price_of_timeout = hourly_part.map_or(attempt.award.price, |part| part.amount);
+        let fixed_part = attempt.award.price.minus(price_of_timeout);
+        let left_for_time = Price(left).minus(fixed_part);
+        bought_ms(price_of_timeout, left_for_time, self.spec.timeout_secs)
     }
 
     /// Why the job can pay for no further attempt, if so.
@@ -213,7 +215,7 @@ impl Job {
         failure.is_some_and(|failure| self.attempts_in_force().any(|it| it.number == failure.of.0))
     }
 
-    /// Whether the checkpoint is new.
+    /// Whether the checkpoint must be stored. That is false if it repeats an earlier one, which is no error.
     ///
     /// # Errors
     ///
@@ -223,12 +225,12 @@ impl Job {
         Ok(is_current && self.spec.start_checkpoint() != Some(save.file))
     }
 
-    /// Whether a save with this number comes after the newest checkpoint. An attempt that a cancel or the deadline has
-    /// ended may still store its last ones.
+    /// Whether a save with this number comes after the newest checkpoint. That is false for a message that comes late
+    /// or twice.
     ///
     /// # Errors
     ///
-    /// Why the worker may not save.
+    /// Why the worker may not save at all.
     pub fn awaits_save(
         &self,
         attempt: u32,
@@ -236,16 +238,30 @@ impl Job {
         number: u32,
         now: Timestamp,
     ) -> Result<bool, &'static str> {
-        let every_ms = u64::from(self.spec.save_every_secs().ok_or("the job has no checkpoints")?) * 1_000;
-        let is_interrupted =
-            self.history.last().is_some_and(|line| matches!(line.cause, Cause::Cancelled | Cause::DeadlinePassed));
-        let current = self.attempts.last().filter(|it| (it.number, it.award.worker) == (attempt, worker));
-        let current = current.filter(|_| !self.state.is_final() || is_interrupted).ok_or(ATTEMPT_ENDED)?;
+        self.check_may_save(attempt, worker, number, now)?;
+        let newest = self.spec.checkpoints().last();
+        Ok(newest.is_none_or(|newest| newest.id() < (attempt, number)))
+    }
+
+    /// Only the job's newest attempt may save, and at most about twice as often as the job asks for.
+    fn check_may_save(&self, attempt: u32, worker: WorkerId, number: u32, now: Timestamp) -> Result<(), &'static str> {
+        let every_secs = self.spec.save_every_secs().ok_or("the job has no checkpoints")?;
+        let newest = self.attempts.last().filter(|it| it.number == attempt && it.award.worker == worker);
+        let newest = newest.ok_or(ATTEMPT_ENDED)?;
+
+        // An attempt that a cancel or the deadline has ended may still store its last saves.
+        let last_cause = self.history.last().map(|line| line.cause);
+        let is_interrupted = matches!(last_cause, Some(Cause::Cancelled | Cause::DeadlinePassed));
+        if self.state.is_final() && !is_interrupted {
+            return Err(ATTEMPT_ENDED);
+        }
+
         // Half the interval leaves room for a log whose clock has stood still.
-        let allowed = self.finished_at.unwrap_or(now).since(current.award.assigned_at) / (every_ms / 2) + EXTRA_SAVES;
-        if u64::from(number) > allowed {
+        let half_interval_ms = u64::from(every_secs) * 500;
+        let elapsed_ms = self.finished_at.unwrap_or(now).since(newest.award.assigned_at);
+        if u64::from(number) > elapsed_ms / half_interval_ms + EXTRA_SAVES {
             return Err("the attempt saves too often");
         }
-        Ok(self.spec.checkpoints().last().is_none_or(|last| last.id() < (attempt, number)))
+        Ok(())
     }
 }

@@ -20,7 +20,7 @@ use crate::{Job, JobState, Price, WorkerId};
 pub enum Basis {
     /// The job has completed. Each attempt whose result counts is paid its bid.
     WholeBid,
-    /// The job is [metered](crate::money::metering), and its only run is paid for this time.
+    /// The job is [metered](crate::money::metering), and its only attempt is paid for this time.
     TimeUsed(u64),
     /// The job has [checkpoints](crate::jobs::checkpoints). Each attempt is paid for the time that it has saved, and
     /// the last one as in a metered job.
@@ -77,25 +77,37 @@ impl Job {
         Some(Bill { basis, main_attempt: main.map(|line| line.attempt), lines })
     }
 
-    /// A job with checkpoints that has failed and owes nothing has none, so that it can be retried.
+    /// The first rule that applies decides.
     fn basis(&self) -> Option<Basis> {
-        let is_completed = self.state == JobState::Completed;
-        match self.spec.used_ms() {
-            _ if !self.state.is_final() => None,
-            _ if !self.paid_attempts().is_empty() => {
-                (is_completed || self.saved_lines().any(|line| line.amount.0 > 0)).then_some(Basis::SavedTime)
-            }
-            _ if self.attempts.iter().any(|it| self.counts(it) && self.hourly_part(it).is_some()) => {
-                Some(Basis::HourlyParts)
-            }
-            Some(ms) if self.spec.is_metered() => Some(Basis::TimeUsed(ms)),
-            Some(ms) => Some(Basis::ClosedStream(ms)),
-            None if !is_completed => None,
-            None if self.attempts.iter().any(|it| self.counts(it) && self.token_prices(it.number).is_some()) => {
-                Some(Basis::Tokens)
-            }
-            None => Some(Basis::WholeBid),
+        if !self.state.is_final() {
+            return None;
         }
+        let is_completed = self.state == JobState::Completed;
+
+        // A job with checkpoints pays for saved time. If it has failed and owes nothing, it has no bill, so that it can
+        // be retried.
+        if !self.paid_attempts().is_empty() {
+            let has_bill = is_completed || self.saved_lines().any(|line| line.amount.0 > 0);
+            return has_bill.then_some(Basis::SavedTime);
+        }
+
+        // A result pays for its own time if its bid has an hourly part.
+        let mut results = self.attempts.iter().filter(|attempt| self.counts(attempt));
+        if results.clone().any(|attempt| self.hourly_part(attempt).is_some()) {
+            return Some(Basis::HourlyParts);
+        }
+
+        // Time is recorded only for metered jobs and closed streams. These pay also without a result.
+        if let Some(ms) = self.spec.used_ms() {
+            return Some(if self.spec.is_metered() { Basis::TimeUsed(ms) } else { Basis::ClosedStream(ms) });
+        }
+
+        // Any other job pays only if it has completed.
+        if !is_completed {
+            return None;
+        }
+        let has_token_prices = results.any(|attempt| self.token_prices(attempt.number).is_some());
+        Some(if has_token_prices { Basis::Tokens } else { Basis::WholeBid })
     }
 
     /// Without an hourly part, the whole bid is charged by time.
@@ -117,10 +129,9 @@ impl Job {
     pub(crate) fn held_amount(&self) -> Option<Price> {
         let (attempt, result) = self.attempts.first().zip(self.held_result())?;
         let is_all_by_time = self.spec.is_metered() && self.hourly_part(attempt).is_none();
-        Some(
-            if is_all_by_time { self.line(attempt, None, result.duration_ms) } else { self.result_line(attempt) }
-                .amount,
-        )
+        let line =
+            if is_all_by_time { self.line(attempt, None, result.duration_ms) } else { self.result_line(attempt) };
+        Some(line.amount)
     }
 
     /// What a job with checkpoints owes for the attempts that have ended.
@@ -134,8 +145,9 @@ impl Job {
         self.paid_attempts().iter().map(move |PaidAttempt { attempt, used_ms }| {
             let attempt = self.attempts.iter().find(|own| own.number == attempt.number).unwrap_or(attempt);
             let has_result = self.outcome.as_ref().is_some_and(|outcome| outcome.attempt == attempt.number);
-            let mut line =
-                self.line(attempt, self.hourly_part(attempt).filter(|_| has_result).map(|it| it.amount), *used_ms);
+            let hourly_part = self.hourly_part(attempt).filter(|_| has_result).map(|part| part.amount);
+            let mut line = self.line(attempt, hourly_part, *used_ms);
+            // The time limit of an attempt keeps its time within `max_price`. Only a result pays a fixed part as well.
             if line.hourly_part.is_some() {
                 line.amount = line.amount.min(left);
             }

@@ -1,4 +1,4 @@
-//! Serialization of the state, for checkpoints on disk and for followers.
+//! Serialization of the state, for the disk and for followers.
 //!
 //! A snapshot is a versioned stream of frames, so that neither side needs all of it in memory:
 //!
