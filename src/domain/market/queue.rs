@@ -250,11 +250,13 @@ impl<'a, W: FnMut(&Job) -> bool> ServiceOrder<'a, W> {
         None
     }
 
-    /// Whether the `next` job with a claim goes before the first job without one. It takes the `best` place of any job
+    /// Whether the `next` job with a claim goes before the first job without one. It takes the `earliest` place of any job
     /// with a claim, but its flow gets no more than its share of the awards by that.
-    fn is_before(&self, NextClaim { next, best }: NextClaim, plain: Option<(u64, PriorityKey)>) -> bool {
+    fn is_before(&self, NextClaim { next, earliest }: NextClaim, plain: Option<(u64, PriorityKey)>) -> bool {
         let slice = |place: Place| self.pass(place.flow) / EVEN_AWARDS;
-        plain.is_none_or(|plain| (slice(best), best.key).min((slice(next), next.key)) < plain && slice(next) <= plain.0)
+        let Some((plain_slice, plain_key)) = plain else { return true };
+        let place = (slice(earliest), earliest.key).min((slice(next), next.key));
+        place < (plain_slice, plain_key) && slice(next) <= plain_slice
     }
 
     /// The slice and the key of the first job without a claim.

@@ -1,7 +1,14 @@
 //! Decides whose job is next, among the open jobs that reserve resources.
 //!
-//! A job's *claim* is the resources that it reserves, and a [`Claimant`] is a client with such jobs waiting. A
-//! [scan of the queue](crate::market::queue) repeats three calls:
+//! Terms
+//!
+//! * A job's *claim* is the resources that it reserves, and a [`Claimant`] is a client with such jobs waiting.
+//! * Jobs with the same requirements form a *class*.
+//! * The jobs of one class that a client has submitted under one address form a *queue*. The state's index has the
+//!   first job of each queue, as a [`QueueHead`].
+//! * A claimant's *line* is all its queues, merged in its own order. A [`Place`] is the position of a job in that line.
+//!
+//! A [scan of the open jobs](crate::market::queue) repeats three calls:
 //!
 //! 1. [`FairOrder::peek`] names the first job of the claimant with the lowest [`Rank`].
 //! 2. [`FairOrder::advance`] takes that job out of its claimant's line.
@@ -65,9 +72,9 @@ type Share = u64;
 pub(crate) struct NextClaim {
     /// The job that is next by the ranks.
     pub next: Place,
-    /// The claimants' first job that is furthest ahead in the whole queue. It decides when jobs with a claim have their
-    /// turn among the jobs without one.
-    pub best: Place,
+    /// The job that would be next by priority and age alone. The scan serves `next` when this job has its turn, so the
+    /// ranks change nothing for the jobs without a claim.
+    pub earliest: Place,
 }
 
 /// The position at which a scan has stopped, so that the next scan can continue there.
@@ -146,12 +153,15 @@ impl<'a> FairOrder<'a> {
             self.has_begun_reading = true;
             self.read_more_claimants(looks_left);
         }
+        // Each pass does one piece of the work that is left before the ranking is complete.
         while *looks_left > 0 {
             if let Some(&client) = self.late_jobs.keys().next() {
+                // This moves the client's late jobs into its line.
                 self.mark_changed(client);
             } else if let Some(client) = self.changed.pop_first() {
                 self.rank_again(client, looks_left);
             } else if self.ranking.is_empty() && !self.read_positions.is_empty() {
+                // No claimant so far has a job that can be served, but the index has further queues.
                 self.read_more_claimants(looks_left);
             } else {
                 return self.ranking.next_claim();
@@ -294,8 +304,8 @@ impl Ranking {
 
     fn next_claim(&self) -> Option<NextClaim> {
         let &(_, next) = self.entries.get(&self.first_client()?)?;
-        let &best = self.first_jobs.first()?;
-        Some(NextClaim { next, best })
+        let &earliest = self.first_jobs.first()?;
+        Some(NextClaim { next, earliest })
     }
 
     fn insert(&mut self, client: Client, rank: Rank, first_job: Place) {
