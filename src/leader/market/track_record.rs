@@ -6,6 +6,7 @@
 //! beside them takes twenty times as long.
 
 use ciro_domain::jobs::attempt::Vote;
+use ciro_domain::jobs::checkpoints;
 use ciro_domain::jobs::job::Cause;
 use ciro_domain::journal::{Entry, Event};
 use ciro_domain::{Job, State, Timestamp, WorkerId};
@@ -48,39 +49,41 @@ impl TrackRecord {
         let attempt = job.attempts.iter().find(|it| it.number == number);
         let terms = attempt.zip(state.worker(worker)).map(|(attempt, worker)| Terms::of_attempt(job, attempt, worker));
         let prices = terms.map(|terms| terms.per_unit).unwrap_or_default();
-        let (like, began) = (Likeness::of(job), award.map_or(entry.at, |line| line.at));
+        let like = Likeness::of(job);
+        let began = award.map_or(entry.at, |line| line.at);
         let end = AttemptEnd { job, like, attempt: number, worker, prices, began, at: entry.at };
-        match (cause, attempt.and_then(|it| it.vote())) {
-            // The result was read when it was held, or when it voted.
-            (Cause::Completed, _) if job.redundancy() > 1 || job.spec.checking().is_some_and(|it| it.lot.is_some()) => {
-            }
-            (Cause::Failed, Some(_)) => {}
-            (Cause::Failed, _) if job.error.as_ref().is_some_and(|error| state.is_too_long(job, error)) => {}
-            (Cause::Declined | Cause::LeaseExpired | Cause::WorkerLost, _) => self.unfinished(&end),
-            (Cause::Retry | Cause::Failed, _) | (_, Some(Vote::Failure(_))) => {
+        match Ending::of(state, job, cause, attempt.and_then(|it| it.vote())) {
+            Ending::Result { reported_ms } => self.completed(&end, reported_ms),
+            Ending::Failure => {
                 self.streaks.failed(like.work, worker, job, end.at.since(began), end.at);
                 self.unfinished(&end);
             }
-            (_, Some(Vote::Output(result))) => self.completed(&end, result.duration_ms),
-            (_, None) => job.outcome.iter().for_each(|result| self.completed(&end, result.duration_ms)),
+            Ending::GivenUp => self.unfinished(&end),
+            Ending::NoNews => {}
         }
     }
 
-    /// An attempt that began at a checkpoint has done only a part of its job. The time that it has saved shows what the
-    /// earlier attempts were worth.
     fn completed(&mut self, end: &AttemptEnd<'_>, reported_ms: u64) {
-        let AttemptEnd { job, like, worker, .. } = *end;
-        self.streaks.completed(like.work, worker, end.at);
+        self.streaks.completed(end.like.work, end.worker, end.at);
         let ms = reported_ms.min(end.at.since(end.began));
-        let earlier = job.paid_attempts().iter().filter(|paid| paid.attempt.number != end.attempt);
-        let earlier_ms: u64 = earlier.clone().map(|paid| paid.used_ms).sum();
-        if earlier_ms == 0 && job.spec.resume_from().is_none() {
-            return self.note(end, ms, true);
+        let earlier_ms: u64 = end.earlier_attempts().map(|paid| paid.used_ms).sum();
+        let began_at_checkpoint = earlier_ms > 0 || end.job.spec.resume_from().is_some();
+        if began_at_checkpoint {
+            self.credit_earlier_attempts(end, ms, earlier_ms);
+        } else {
+            self.note(end, ms, true);
         }
-        let usual_ms = self.usages.size(like).map_or((earlier_ms + ms) as f64, |size| size.ms - NOISE.ms).max(1.0);
-        let saved = (1.0 - ms as f64 / usual_ms).max(0.0);
-        for paid in earlier {
-            self.usages.credit(like, paid.attempt.award.worker, saved * paid.used_ms as f64 / earlier_ms.max(1) as f64);
+    }
+
+    /// An attempt that began at a checkpoint has done only a part of its job, so its time says nothing about its worker.
+    /// But it shows what the checkpoint was worth. If such jobs take 10 s and it has needed 3 s, the earlier attempts have
+    /// done 0.7 of a job. They share that by their times.
+    fn credit_earlier_attempts(&mut self, end: &AttemptEnd<'_>, ms: u64, earlier_ms: u64) {
+        let usual_ms = self.usages.size(end.like).map_or((earlier_ms + ms) as f64, |size| size.ms - NOISE.ms);
+        let done_before = (1.0 - ms as f64 / usual_ms.max(1.0)).max(0.0);
+        for paid in end.earlier_attempts() {
+            let done = done_before * paid.used_ms as f64 / earlier_ms.max(1) as f64;
+            self.usages.credit(end.like, paid.attempt.award.worker, done);
         }
     }
 
@@ -93,11 +96,12 @@ impl TrackRecord {
 
     fn note(&mut self, end: &AttemptEnd<'_>, ms: u64, is_completed: bool) {
         let AttemptEnd { job, like, attempt, worker, prices, began, at: ended } = *end;
-        let (is_trusted, estimate) = (job.was_trusted(attempt), job.spec.estimated_input_tokens().max(1));
+        let is_trusted = job.was_trusted(attempt);
+        let estimate = job.spec.estimated_input_tokens().max(1);
         let tokens = job.tokens_of_attempt(attempt).and_then(|tokens| tokens.answered).unwrap_or_default();
         let input = f64::from(tokens.input.unwrap_or(estimate)) / f64::from(estimate);
-        let (used, [_, guess, _]) =
-            (Usage { attempts: 1.0, ms: ms as f64, input, output: tokens.output.into() }, sizes(&job.spec));
+        let used = Usage { attempts: 1.0, ms: ms as f64, input, output: tokens.output.into() };
+        let [_, guess, _] = sizes(&job.spec);
         let bill = job.paid_line(attempt).map_or(0.0, |line| line.amount.0 as f64);
         self.usages.note(&PaidAttempt {
             like,
@@ -114,6 +118,39 @@ impl TrackRecord {
     }
 }
 
+/// What an event says about the worker of an attempt.
+enum Ending {
+    Result {
+        reported_ms: u64,
+    },
+    Failure,
+    /// The worker has returned the job, or was lost.
+    GivenUp,
+    /// An earlier event has told it, or the worker is not at fault.
+    NoNews,
+}
+
+impl Ending {
+    fn of(state: &State, job: &Job, cause: Cause, vote: Option<&Vote>) -> Self {
+        // Such a result was read when it was held, or when it voted.
+        let was_compared = job.redundancy() > 1 || job.spec.checking().is_some_and(|it| it.lot.is_some());
+        let is_prompt_too_long = || job.error.as_ref().is_some_and(|error| state.is_too_long(job, error));
+        match cause {
+            Cause::Completed if was_compared => Self::NoNews,
+            Cause::Failed if vote.is_some() || is_prompt_too_long() => Self::NoNews,
+            Cause::Declined | Cause::LeaseExpired | Cause::WorkerLost => Self::GivenUp,
+            Cause::Retry | Cause::Failed => Self::Failure,
+            _ => match (vote, &job.outcome) {
+                (Some(Vote::Failure(_)), _) => Self::Failure,
+                (Some(Vote::Output(result)), _) => Self::Result { reported_ms: result.duration_ms },
+                (None, Some(result)) => Self::Result { reported_ms: result.duration_ms },
+                (None, None) => Self::NoNews,
+            },
+        }
+    }
+}
+
+/// An attempt that has ended.
 struct AttemptEnd<'a> {
     job: &'a Job,
     like: Likeness,
@@ -122,4 +159,11 @@ struct AttemptEnd<'a> {
     prices: Usage,
     began: Timestamp,
     at: Timestamp,
+}
+
+impl AttemptEnd<'_> {
+    /// The job's other attempts that were paid for their checkpoints.
+    fn earlier_attempts(&self) -> impl Iterator<Item = &checkpoints::PaidAttempt> {
+        self.job.paid_attempts().iter().filter(|paid| paid.attempt.number != self.attempt)
+    }
 }
