@@ -14,7 +14,7 @@ from .._uploads import Uploads
 
 _ITEMS_MAX = 10_000
 
-# Uploads some content, and returns its item.
+# Uploads some content, and returns its item: the entry in the `files` of a job that names the stored file.
 Send = Callable[[], Awaitable[dict[str, Any]]]
 
 
@@ -35,16 +35,23 @@ class KnownUploads(Uploads):
         if isinstance(content, bytes):
             return await self.once(hashlib.sha256(content).hexdigest(), send)
         if isinstance(content, Tree):
-            return await self.unless_unchanged(await asyncio.to_thread(Stamp.of, content.paths(), "tree"), send)
-        return await (self.unless_unchanged(Stamp.of([content]), send) if content.is_file() else send())
+            stamp = await asyncio.to_thread(Stamp.of, content.paths(), "tree")
+            return await self.send_if_changed(stamp, send)
+        if content.is_file():
+            return await self.send_if_changed(Stamp.of([content]), send)
+        return await send()
 
-    async def unless_unchanged(self, stamp: Stamp, send: Send) -> dict[str, Any]:
+    async def send_if_changed(self, stamp: Stamp, send: Send) -> dict[str, Any]:
+        """Sends files, unless they were sent before with this stamp, which is made of their sizes and times.
+
+        Some files can change and keep their stamp, such as one that was written a moment ago. Those are always sent.
+        """
         if self.knows(stamp.key) or await asyncio.to_thread(stamp.holds_in_this_process):
             return await self.once(stamp.key, send)
         return await send()
 
     async def once(self, key: str, send: Send) -> dict[str, Any]:
-        """Returns the item that `send` has returned for this key."""
+        """Calls `send` only if the key is new, and returns its item."""
         item = self._items.get(key) or await send()
         if len(self._items) >= _ITEMS_MAX:
             self.forget()

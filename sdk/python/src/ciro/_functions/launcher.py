@@ -335,7 +335,7 @@ class Launcher:
             stored = await self._known.once(large.sha256, functools.partial(self._uploads.upload, large.content))
             items.append({"name": f".ciro-{large.sha256}", **stored})
         if own.files:
-            stored = await self._known.unless_unchanged(stamp, send_modules)
+            stored = await self._known.send_if_changed(stamp, send_modules)
             items.append({"name": ".ciro-modules", "unpack": True, **stored})
         return items
 

@@ -1,4 +1,7 @@
-"""Reads the files of a run's code, for credentials and for what they take from their surroundings."""
+"""Finds credentials, and the environment variables and paths that are used, in the source files of a run.
+
+The findings for each file are cached until it changes.
+"""
 
 import functools
 import posixpath
@@ -15,18 +18,20 @@ _FORMAT = 3
 
 
 class Reading(NamedTuple):
+    """What one file contains."""
+
     has_credentials: bool
     variables: list[str]
 
 
 def of_code(root: Path, code: Iterable[Entry]) -> dict[str, Reading]:
-    """By the names of the files in which it has found anything."""
+    """Maps the name of each file that has credentials or reads environment variables to those findings."""
     found = _read_all("readings", root, code, _reading_of)
     return {name: Reading(*fields) for name, fields in found.items() if any(fields)}
 
 
 def paths_in(root: Path, code: Iterable[Entry]) -> dict[str, list[str]]:
-    """By the names of the files. It is ten times as slow as `of_code`, so give it only those that matter."""
+    """Maps the name of each file to the paths that it mentions. That is ten times as slow as `of_code`."""
     return _read_all("paths", root, code, _paths_of)
 
 
