@@ -259,6 +259,7 @@ impl Applier<'_> {
         if self.state.level >= EXTENSIONS { Timestamp(end.0.saturating_sub(transfers_ms)) } else { end }
     }
 
+    /// Takes a worker's result. It is held for a check, or counts as a vote, or else completes the job.
     pub(super) fn accept_result(&mut self, complete: &Complete) -> Reply {
         let id = complete.job;
         let (job, attempt) = self.current_attempt(id, complete.attempt, Some(complete.worker))?;
@@ -295,6 +296,7 @@ impl Applier<'_> {
         if !kept {
             self.state.outputs.insert(id, Arc::from(complete.output.as_slice()));
         }
+        // In a checked batch, a trusted result may run once more, to show that the program is deterministic.
         self.repeat_if_needed(id, &outcome)?;
         self.meter(id, complete.duration_ms)?;
         let reply = self.finish(id, Some(complete.attempt), JobState::Completed, Cause::Completed, |job| {

@@ -139,7 +139,10 @@ impl Job {
         self.saved_lines().filter(|line| self.held_attempt(line.attempt.number).is_none()).map(|line| line.amount).sum()
     }
 
-    /// The lines of a job with checkpoints so far. Only the job's own copy of an attempt has the evidence of its award.
+    /// The lines of a job with checkpoints so far: one for each attempt that has saved, by its time.
+    ///
+    /// The list of paid attempts has copies without the evidence of their awards. A line refers to the original while the
+    /// job still has it.
     pub(crate) fn saved_lines(&self) -> impl Iterator<Item = Line<'_>> {
         let mut left = self.spec.max_price.unwrap_or(Price(u128::MAX));
         self.paid_attempts().iter().map(move |PaidAttempt { attempt, used_ms }| {
@@ -147,7 +150,8 @@ impl Job {
             let has_result = self.outcome.as_ref().is_some_and(|outcome| outcome.attempt == attempt.number);
             let hourly_part = self.hourly_part(attempt).filter(|_| has_result).map(|part| part.amount);
             let mut line = self.line(attempt, hourly_part, *used_ms);
-            // The time limit of an attempt keeps its time within `max_price`. Only a result pays a fixed part as well.
+            // An attempt's time limit keeps its time within `max_price`. A line with an hourly part also pays the bid's
+            // fixed rest, so it alone needs a cap.
             if line.hourly_part.is_some() {
                 line.amount = line.amount.min(left);
             }

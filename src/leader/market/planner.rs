@@ -292,8 +292,10 @@ impl RoundPlanner {
         sift(round, &self.memory, &mut self.trials.clone(), bids, now).kept
     }
 
-    /// Picks the first jobs of the queue that fit on a free worker. A job that waits for better workers than the free
-    /// ones gets a limit in the `vetting`.
+    /// Picks the first jobs of the queue that fit on a free worker.
+    ///
+    /// A job does not take every free worker. For example, one that has failed on a worker waits for another, even if that
+    /// is busy. [`Awaited`] finds the best worker that each job can wait for, and the `vetting` keeps worse ones out.
     fn pick_jobs<'a>(&mut self, state: &'a State, input: &PlannerInput<'_>, vetting: &mut Vetting) -> Picked<'a> {
         let jobs_max = self.jobs_max(input);
         let awaited = Awaited::new(state, &self.fleet, vetting, &self.passes, &self.memory.record.streaks, input.at);
@@ -318,6 +320,7 @@ impl RoundPlanner {
 
         self.has_backlog = picked.jobs.len() >= jobs_max && is_queue_long(state);
         self.refused = awaited.refused.take();
+        // For each job that waits for a better worker, the round keeps the worst one that the job still accepts.
         vetting.limits = picked.jobs.iter().filter_map(|job| Some((job.id, awaited.limit(job)?))).collect();
         picked
     }

@@ -140,6 +140,7 @@ impl Ending {
             Cause::Failed if vote.is_some() || is_prompt_too_long() => Self::NoNews,
             Cause::Declined | Cause::LeaseExpired | Cause::WorkerLost => Self::GivenUp,
             Cause::Retry | Cause::Failed => Self::Failure,
+            // The causes that are left are `Completed`, `Held` and `Voted`.
             _ => match (vote, &job.outcome) {
                 (Some(Vote::Failure(_)), _) => Self::Failure,
                 (Some(Vote::Output(result)), _) => Self::Result { reported_ms: result.duration_ms },

@@ -68,12 +68,14 @@ enum Urgency {
 type Share = u64;
 
 /// The answer of [`FairOrder::peek`].
+///
+/// The scan merges the jobs with a claim and those without one, by priority and age. `earliest` decides *when* in that
+/// merge a job with a claim is served, and `next` is *which* job that is.
 #[derive(Clone, Copy)]
 pub(crate) struct NextClaim {
-    /// The job that is next by the ranks.
+    /// The first job of the claimant with the lowest rank.
     pub next: Place,
-    /// The job that would be next by priority and age alone. The scan serves `next` when this job has its turn, so the
-    /// ranks change nothing for the jobs without a claim.
+    /// Among the first jobs of all claimants, the one that is first by priority and age.
     pub earliest: Place,
 }
 

@@ -97,7 +97,9 @@ impl Record {
         self.before_cold.is_some() && self.cold_starts <= 1
     }
 
-    /// The size of the batch's jobs, if the worker's factors are those of its earlier batches.
+    /// This worker's estimate of the size of the batch's jobs: its mean usage in the batch, divided by its factor in the
+    /// earlier ones. [`super::size`] takes the geometric mean of all workers' estimates, so this returns logarithms. The
+    /// rank lets those of trusted and of warm workers exclude the others.
     pub fn vote(&self, attempt: &PaidAttempt) -> Vote {
         let logarithms =
             self.current.zip(self.earlier, |sum, earlier| (sum.used / sum.done / earlier.factor(0.0)).ln());
