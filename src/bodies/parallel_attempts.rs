@@ -11,7 +11,7 @@ use crate::json_format;
 
 /// One of the runs of a job with redundancy.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[schema(as = Attempt)]
+#[schema(as = Run)]
 pub struct RunBody {
     pub attempt: u32,
     pub worker_id: String,
