@@ -89,7 +89,8 @@ impl Applier<'_> {
         self.state.journal.append(self.state.now, self.position.index, self.position.term, event);
     }
 
-    /// Fails unless the backlog has room for another job with this many bytes.
+    /// Fails unless the backlog has room for another job with this many bytes. The backlog also limits the number of
+    /// classes, which are the different sets of requirements: in all, and for each client.
     pub(super) fn room_for(&self, source: Source, spec: &JobSpec, bytes: usize) -> Result<(), Rejection> {
         let (limits, index) = (&self.state.limits, &self.state.index);
         let all = [

@@ -119,6 +119,7 @@ impl Job {
         Line { attempt, used_ms: Some(used_ms), hourly_part, amount }
     }
 
+    /// A result pays for its tokens if it has prices for them, else for its time if it has an hourly part, else its bid.
     fn result_line<'a>(&self, attempt: &'a Attempt) -> Line<'a> {
         let amount = self.amount_for_tokens(attempt).unwrap_or(attempt.award.price);
         let whole = Line { attempt, used_ms: None, hourly_part: None, amount };

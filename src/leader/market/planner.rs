@@ -259,7 +259,7 @@ impl RoundPlanner {
             self.preemptions.decide(state, &bid, would_win, input.now);
         }
 
-        // The search must not count on the room of earlier preemptions, and the round not on that of any.
+        // The search for new preemptions must not use the room that the earlier ones are making.
         self.preemptions.keep_room(&mut self.fleet, input.at);
         let search = Search {
             fleet: &self.fleet,
@@ -269,6 +269,8 @@ impl RoundPlanner {
             at: input.at,
         };
         self.preemptions.search(state, &search);
+
+        // The room of the preemptions that have just begun is kept from the round's other jobs too.
         self.preemptions.keep_room(&mut self.fleet, input.at);
     }
 

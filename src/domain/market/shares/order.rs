@@ -143,7 +143,8 @@ impl<'a> FairOrder<'a> {
         self.read_positions.push(QueueHead::before(class));
     }
 
-    /// Includes a job whose retry is due, but that is in no queue yet because the log's clock has stood still.
+    /// Includes a *late* job: one whose retry is due, but that is in no queue yet. Only a log entry moves such a job into
+    /// its queue, and an idle cluster writes none.
     pub fn add_late(&mut self, client: Client, place: Place) {
         self.open_classes.insert(place.class);
         self.late_jobs.entry(client).or_default().push(place);

@@ -60,7 +60,8 @@ pub(super) struct Record {
 impl Sum {
     /// How many usual jobs the worker uses for one job. A `gift` of jobs counts as done, for an optimistic estimate.
     pub fn factor(self, gift: f64) -> f64 {
-        // For a worker that has been fast, the prior moves halfway to its speed. Otherwise it hides a tenfold speed.
+        // A prior at the usual speed would outweigh the few short jobs of a very fast worker. So for a fast worker, the
+        // prior has the geometric mean of its speed and the usual one.
         let usual = if self.used < self.done { (self.used / self.done).sqrt() } else { 1.0 };
         (self.used + PRIOR * usual) / (self.done + PRIOR + gift)
     }
