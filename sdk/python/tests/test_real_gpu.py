@@ -100,7 +100,8 @@ def test_real_gpu_shows_its_load_and_goes_to_its_owner_first(tmp_path):
         options = ["--no-packages", "--gpus", "1", "--memory", "4g", "--env", f"PYTHONPATH={PACKAGES}"]
         for share in ("1", "0.5", "0"):
             with user.running(*options, "python", "load.py", share) as client:
-                until(lambda: "computing" in client.shown())
+                # The worker's mean includes the import of PyTorch, so the reference must too.
+                until(lambda: "runs on" in client.shown())
                 with loads_by_nvidia_smi() as loads:
                     until(lambda: "done" in client.shown())
                 assert client.wait() == 0
@@ -152,11 +153,13 @@ def test_real_gpu_is_shared_by_four_trainings_as_well_as_by_hand(tmp_path):
         return [row["loss"] for row in json.loads(user("results", "--json").stdout)]
 
     with sandbox_lab(tmp_path) as lab:
-        lab.pc("pc", [PACKAGES])
+        pc = lab.pc("pc", [PACKAGES])
         user = lab.user("ann")
         user.write({"train.py": SMALL_TRAINING})
         until(lambda: any(it["directories"] for kind in user.get("/job-types")["job_types"] for it in kind["offers"]))
         gain_by_hand = timed(lambda: by_hand(1))[1] / timed(lambda: by_hand(4))[1]
+        until(lambda: "uses the GPU" not in json.dumps(pc.status()["causes"]))
         (single, slow), (shared, fast) = timed(lambda: in_sweep(1)), timed(lambda: in_sweep(4))
         print(f"the gain is {slow / fast:.2f}, and by hand {gain_by_hand:.2f}")
         assert shared == single
+        assert slow / fast >= 0.9 * gain_by_hand
