@@ -8,7 +8,9 @@ use ciro_base::clock::{self, Backoff};
 use ciro_base::tasks::Tasks;
 use ciro_base::wire;
 use ciro_base::wire::proto::mesh::v1::worker_request::Body;
-use ciro_base::wire::proto::mesh::v1::{Finished, Inquiry, ItemReply, Standing, WorkerReply, WorkerRequest};
+use ciro_base::wire::proto::mesh::v1::{
+    Finished, Inquiry, ItemReply, RefusedJob, Standing, WorkerReply, WorkerRequest,
+};
 use ciro_domain::PeerId;
 use ciro_mesh::{self as mesh, Error as MeshError, Handle, Lane};
 use tokio::time::timeout;
@@ -61,7 +63,24 @@ impl CoordinatorClient {
 
     /// Asks about this worker.
     pub async fn inquire(&self, full: bool) -> Result<Option<Standing>, NoAnswer> {
-        self.ask_standing(Inquiry { full, ..Inquiry::default() }).await
+        let mut standing = self.ask_standing(Inquiry { full, ..Inquiry::default() }).await?;
+        if let Some(standing) = standing.as_mut().filter(|it| full && it.refused.is_none()) {
+            standing.refused = self.ask_all_for_refusal().await;
+        }
+        Ok(standing)
+    }
+
+    /// Only the leader knows why it keeps a job from this worker. A worker learns the leader from announcements, and one
+    /// that all jobs are kept from hears none.
+    async fn ask_all_for_refusal(&self) -> Option<RefusedJob> {
+        let peers = self.coordinators.all(|peer| self.mesh.is_connected(peer));
+        if peers.len() < 2 {
+            return None;
+        }
+        let request = wire::encode(&WorkerRequest { inquiry: Some(Inquiry::default()), ..empty_request() });
+        let questions = peers.into_iter().map(|peer| self.ask_once(peer, request.clone(), 0, HEDGE_DELAY));
+        let replies = futures::future::join_all(questions).await;
+        replies.into_iter().find_map(|reply| reply.ok()?.standing?.refused)
     }
 
     pub async fn ask_standing(&self, inquiry: Inquiry) -> Result<Option<Standing>, NoAnswer> {

@@ -128,6 +128,11 @@ async fn a_worker_with_five_times_the_speed_and_twice_the_price_wins() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_and_the_owner_name_the_rule_that_keeps_a_job_from_a_free_worker() {
     let mut cluster = Cluster::start(3, 0).await;
+    // The first leader is usually the node that a worker asks until it has heard an announcement.
+    let first_leader = cluster.leader().await;
+    cluster.kill(first_leader);
+    cluster.leader().await;
+    cluster.restart(first_leader).await;
     let follower = (cluster.leader().await + 1) % 3;
     let line = "read -r n; [ $n = 0 ] || sleep 600";
     cluster.trusted(1, &with_slots(&config(10, "sleep 600"), 1)).await;
