@@ -1,4 +1,4 @@
-//! What the routes that return lists share: pages and their cursors, the search by text, and CSV.
+//! The shared parts of the routes that return lists: pages and their cursors, the search by text, and CSV.
 
 pub mod csv;
 pub mod end_cursor;

@@ -1,4 +1,4 @@
-//! What a job is, and the rules of its life: its record, its attempts, and a file for each option.
+//! Jobs, and the rules of their lives: the record, the attempts, and a file for each option.
 //! Begin with [`job`].
 //! It may use `basics`, `access`, `files`, `market`, `money`, `trust` and `workers`.
 

@@ -63,7 +63,7 @@ pub trait Extension: Sized {
 /// The field of a submission that an extension belongs to, the feature level that added it, and who adds it.
 type Declaration = (&'static str, u32, Origin);
 
-/// Who adds an extension to a job.
+/// The party that adds an extension to a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Client,

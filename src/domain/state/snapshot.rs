@@ -380,7 +380,7 @@ impl State {
     }
 }
 
-/// What the sections hold that only some formats have. What a format lacks stays empty.
+/// The content of the sections that only some formats have. A part that a format lacks stays empty.
 #[derive(Default)]
 struct OptionalSections {
     access: Access,

@@ -18,7 +18,7 @@ pub(super) struct Claimant {
     limit: Limit,
     /// The ordinary jobs that the limit admits. `None` if the client has no limit.
     admission: Option<Admission>,
-    /// What the client holds, together with its jobs that the scan has examined.
+    /// The resources that the client holds, with those of its jobs that the scan has examined.
     pub holding: Holding,
     /// The client's share of the last days, which does not change during a scan.
     pub used_share: OnceCell<u64>,
@@ -33,7 +33,7 @@ pub(super) struct Lines {
     beyond_limit: Line,
 }
 
-/// What a scan does with a client's first job. The jobs behind it in its queue have the same claim, and share its fate.
+/// The treatment of a client's first job. The jobs behind it in its queue have the same claim, and get the same.
 enum Action {
     Serve,
     ServeLast,
