@@ -12,6 +12,7 @@ use ciro_domain::{Timestamp, WorkerId};
 
 use super::going_price::{Group, needs_trusted};
 use super::job_bids::{Candidate, JobBids};
+use super::likeness::is_judged_by_price;
 use super::price_memory::{Terms, amount};
 use super::round::Round;
 use super::usage::Usages;
@@ -53,7 +54,8 @@ pub(super) fn compare(bids: &mut JobBids<'_>, group: &Group, round: &Round, is_b
     let job = bids.job;
     let is_comparable = job.attempt == 0 && job.redundancy() == 1 && job.spec.check().is_none();
     let is_able = |it: &Candidate<'_>| it.free.room > 0 && it.is_reliable(job);
-    let may_overbill = |it: &Candidate<'_>| !it.is_trusted() && it.bid.price.0 > 0 && !it.bills.is_fixed;
+    let is_watched = |it: &Candidate<'_>| !it.is_trusted() && !is_judged_by_price(job, &it.free.worker);
+    let may_overbill = |it: &Candidate<'_>| is_watched(it) && it.bid.price.0 > 0 && !it.bills.is_fixed;
     let is_free = !is_billed && bids.kept.iter().any(|it| it.bid.price.0 == 0 && is_able(it));
     if !is_comparable || is_free || !bids.kept.iter().any(may_overbill) {
         return None;

@@ -24,7 +24,7 @@ use ciro_domain::workers::matching::{Class, class};
 use ciro_domain::{Job, JobId, Price, State, Timestamp, Worker, WorkerId};
 
 use super::fleet::Fleet;
-use super::likeness::{Key, Likeness, key};
+use super::likeness::{Key, Likeness, is_judged_by_price, key};
 use super::parts::Usage;
 use super::price_memory::{Bills, PriceMemory, Terms, bytes_of, sizes};
 use super::track_record::TrackRecord;
@@ -208,6 +208,9 @@ impl Group {
 
     /// They are calculated once for a group.
     pub fn factors(&self, usages: &Usages, worker: &Worker) -> Factors {
+        if is_judged_by_price(&self.example, worker) {
+            return Factors::USUAL;
+        }
         let known = self.sellers.get(&worker.id).filter(|seller| seller.bills.usual > 0.0);
         known.map_or_else(|| usages.factors(self.like, worker, self.kept_since), |seller| seller.factors)
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ciro_domain::jobs::job::Source;
-use ciro_domain::{Job, Timestamp};
+use ciro_domain::{Job, Timestamp, Worker};
 
 /// A smaller file is downloaded too quickly to matter.
 pub(super) const LARGE_BYTES: u64 = 4 << 20;
@@ -58,6 +58,12 @@ impl Likeness {
     pub fn family(self) -> Key {
         self.model.unwrap_or(self.program)
     }
+}
+
+/// Whether only the worker's price counts for this job. A client's runs take from seconds to days, so their bills say
+/// nothing about a worker, and one trial can cost as much as all others. An open cluster still needs bills against sleepers.
+pub(super) fn is_judged_by_price(job: &Job, worker: &Worker) -> bool {
+    job.spec.is_run() && worker.standing.is_in_closed_cluster
 }
 
 pub(super) fn key(parts: impl Hash) -> Key {

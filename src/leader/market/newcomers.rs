@@ -13,6 +13,7 @@ use ciro_domain::market::refusal::AwardRefusal;
 use ciro_domain::{JobId, WorkerId};
 
 use super::job_bids::{Candidate, JobBids};
+use super::likeness::is_judged_by_price;
 
 /// Time between two trials.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -70,10 +71,15 @@ impl NewcomerTrials {
     }
 }
 
-/// Free workers set no going price, so nothing else would limit the price of a trial beside them.
+/// A trial costs no more than the cheapest proven worker if that is free, and so sets no going price, or if the job is
+/// [judged by price](is_judged_by_price).
 fn affordable<'a>(bids: &'a JobBids<'_>) -> impl Iterator<Item = &'a Candidate<'a>> {
-    let has_free = bids.kept.iter().any(|it| it.bid.price.0 == 0 && it.is_reliable(bids.job));
-    bids.kept.iter().filter(move |it| !has_free || it.bid.price.0 == 0)
+    let lowest = bids.kept.iter().filter(|it| it.is_reliable(bids.job)).map(|it| it.bid.price).min();
+    let has_free = lowest.is_some_and(|price| price.0 == 0);
+    bids.kept.iter().filter(move |it| {
+        let is_limited = has_free || is_judged_by_price(bids.job, &it.free.worker);
+        !is_limited || lowest.is_none_or(|price| it.bid.price <= price)
+    })
 }
 
 #[cfg(test)]
