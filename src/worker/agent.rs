@@ -127,6 +127,7 @@ impl Agent {
         let bid_hook = settings.bid_rule.clone().map(BidHook::new);
         let mut pool = ResourcePool::new(&settings.capabilities, &settings.gpus);
         pool.sells_gpus = settings.price_list.sells_gpus();
+        pool.gpus_are_used_unasked = !settings.file.capabilities.gpu_reserve;
         let mut currency = parts.monitor.currency.subscribe();
         currency.mark_changed();
         let mut disk_room = DiskRoom::UNLIMITED;

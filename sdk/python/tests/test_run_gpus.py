@@ -57,6 +57,16 @@ def test_a_run_gets_the_cheapest_gpu_that_it_asks_for(lab):
         assert refusal in ann.run(*options, "true", code=125).stderr
 
 
+def test_no_run_is_a_trial_of_a_dearer_pc(lab):
+    lab.pc("cheap", price=3600)
+    ann = lab.user("ann")
+    ann.run("--gpus", "1", "--no-packages", "true")
+    lab.pc("dear", price=18000)
+    lab.devnet.administer("worker", "admission", "closed")
+    for _ in range(3):
+        assert "runs on cheap" in ann.run("--gpus", "1", "--no-packages", "true").stderr
+
+
 def test_a_run_waits_for_a_pc_that_is_off_paused_or_used_by_its_owner(lab):
     pc, ann = lab.pc("attic"), lab.user("ann")
     pc.owner_trains()
@@ -82,6 +92,16 @@ def test_a_run_waits_for_a_pc_that_is_off_paused_or_used_by_its_owner(lab):
     until(lambda: {lab.job(it)["state"] for it in (name, ann.name)} == {"pending"})
     pc.owner_stops()
     until(lambda: {lab.job(it)["state"] for it in (name, ann.name)} == {"completed"})
+
+
+def test_a_job_without_a_gpu_does_not_hide_the_owner(lab):
+    pc, ann = lab.pc("attic", price=0), lab.user("ann")
+    line = ["--node", lab.devnet.urls()[0], "job", "submit", "--type", "sh", "--payload", "sleep 600"]
+    job = lab.devnet.cli(*line, **ann.env).strip()
+    until(lambda: lab.job(job)["state"] == "running")
+    pc.owner_trains()
+    until(lambda: pc.shown()["owners_gpus"])
+    assert lab.job(job)["state"] == "running"
 
 
 def test_the_owner_gets_the_gpu_between_two_runs_and_no_run_is_taken_for_the_owner(lab):

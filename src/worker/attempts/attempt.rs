@@ -238,7 +238,8 @@ impl AttemptRunner {
             prepared = unless_ended(self.get_ready(&mut work), &mut stop) => prepared,
             never = outage_time.count(|| self.checkpoints.coordinators.is_cut_off()) => match never {},
         };
-        let may_use_gpus = prepared.is_ok() && self.executor.starts_programs(&work.kind);
+        let may_use_gpus =
+            prepared.is_ok() && work.extras.grant.claims_gpus && self.executor.starts_programs(&work.kind);
         let _claim = may_use_gpus.then(|| self.gpus.claim(work.extras.grant.cards.as_deref()));
         match prepared {
             Ok(()) if work.extras.save_every.is_some() => Box::pin(self.run_and_save(&work, stop, began)).await,

@@ -35,6 +35,8 @@ pub struct Grant {
     pub resources: Option<Resources>,
     /// The ids of the cards that it may use. `None`: all of the machine.
     pub cards: Option<Vec<String>>,
+    /// Whether a program on those GPUs counts as the job's, and not as the owner's.
+    pub claims_gpus: bool,
 }
 
 impl Grant {
@@ -48,6 +50,8 @@ pub struct ResourcePool {
     pub sells_gpus: bool,
     /// The cluster has limits, which count only the GPUs that jobs ask for.
     pub gpus_are_limited: bool,
+    /// The owner has said that jobs use GPUs without asking for one.
+    pub gpus_are_used_unasked: bool,
     total: Resources,
     cards: Vec<Card>,
     /// False if the machine has no working GPU, not even one that its owner is using.
@@ -100,13 +104,14 @@ impl ResourcePool {
             return None;
         }
         let Some(asked) = wanted.resources else {
-            return Some(Grant { resources: None, cards: self.share(key, wanted.needs_gpu) });
+            let claims_gpus = wanted.needs_gpu || self.gpus_are_used_unasked;
+            return Some(Grant { resources: None, cards: self.share(key, wanted.needs_gpu), claims_gpus });
         };
         let mut cards = self.free_cards(&asked.gpu_model);
         cards.truncate(asked.gpus as usize);
         let resources = wire::resources_from_proto(asked);
         self.reserved.insert(key, (resources, cards.clone()));
-        Some(Grant { resources: Some(resources), cards: Some(cards) })
+        Some(Grant { resources: Some(resources), cards: Some(cards), claims_gpus: true })
     }
 
     /// The GPUs of an attempt that reserves nothing.

@@ -132,7 +132,7 @@ impl Drop for Trial<'_> {
 }
 
 fn attempt() -> Attempt {
-    let grant = Grant { resources: Some(Resources { millicpus: 500, ram_mb: 256, gpus: 0 }), cards: None };
+    let grant = Grant { resources: Some(Resources { millicpus: 500, ram_mb: 256, gpus: 0 }), ..Grant::default() };
     Attempt {
         key: (JobId(rand::random()), 0),
         kind: "trial".to_owned(),

@@ -1,7 +1,7 @@
 //! Follows the state of the GPUs, and finds those that their owner uses.
 //!
 //! `nvidia-smi` names processes by ids that mean nothing in a container or under WSL. So a program counts as the owner's if
-//! it is on a GPU that no job of this worker can use.
+//! it is on a GPU that no job of this worker has asked for.
 //!
 //! Invariants
 //!
