@@ -5,6 +5,7 @@
 //! * A directory is offered only while it answers, and has an entry. That of an unmounted NAS is empty.
 //! * One that hangs blocks a thread of its own, and nothing else.
 //! * None that contains the worker's own files is offered.
+//! * None is offered after it was moved. The package's service sees a directory in `/home` through a mount, which follows it.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -13,10 +14,14 @@ use std::time::{Duration, Instant};
 use ciro_base::clock;
 use ciro_base::tasks::Tasks;
 use parking_lot::Mutex;
+use procfs_core::FromRead as _;
+use procfs_core::process::MountInfos;
 
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// A look that takes longer counts as one that hangs.
 const LOOK_LIMIT: Duration = Duration::from_secs(5);
+
+const MOVED: &str = "was moved or replaced: restart the worker to offer what is there now";
 
 /// The time of the last look, and why the directory was not offered then.
 type Look = Mutex<(Instant, Result<(), String>)>;
@@ -56,13 +61,24 @@ fn problem_of(look: &Look) -> Option<String> {
 }
 
 fn look_until_dropped(directory: &Path, own_files: &[PathBuf], shared: &Weak<Look>) {
+    let first_root = mount_root(directory);
     loop {
-        let found = check(directory, own_files);
+        let is_moved = first_root.is_some() && mount_root(directory).is_some_and(|root| Some(root) != first_root);
+        let found = if is_moved { Err(MOVED.to_owned()) } else { check(directory, own_files) };
         let Some(look) = shared.upgrade() else { return };
         *look.lock() = (clock::instant(), found);
         drop(look);
         std::thread::sleep(LOOK_EVERY);
     }
+}
+
+/// If the directory is a mount point: which directory of its file system is mounted there.
+fn mount_root(directory: &Path) -> Option<String> {
+    let mounts = MountInfos::from_file("/proc/self/mountinfo").ok()?;
+    // The kernel escapes spaces, and the parser leaves them so.
+    let escaped = directory.to_str()?.replace(' ', "\\040");
+    let topmost = mounts.into_iter().rfind(|mount| mount.mount_point == Path::new(&escaped));
+    topmost.map(|mount| mount.root)
 }
 
 /// Blocks, maybe for ever.
@@ -71,7 +87,13 @@ fn look_until_dropped(directory: &Path, own_files: &[PathBuf], shared: &Weak<Loo
 ///
 /// Why the directory cannot be offered. It completes a sentence that begins with its path.
 pub fn check(directory: &Path, own_files: &[PathBuf]) -> Result<(), String> {
-    let unreadable = |error: std::io::Error| format!("cannot be read: {error}");
+    let unreadable = |error: std::io::Error| match error.kind() {
+        std::io::ErrorKind::NotFound if directory.starts_with("/home") => {
+            "is missing, or hidden: the package's service sees only those parts of /home that `join` has offered"
+                .to_owned()
+        }
+        _ => format!("cannot be read: {error}"),
+    };
     let real = directory.canonicalize().map_err(unreadable)?;
     if let Some(own) = own_files.iter().find(|own| own.canonicalize().is_ok_and(|own| overlap(&own, &real))) {
         return Err(format!("would show jobs the worker's own {}", own.display()));
