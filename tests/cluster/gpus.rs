@@ -158,8 +158,11 @@ async fn setup_keeps_gpus_on_while_the_driver_fails_and_lets_downloads_fill_the_
     setup.args(["--coordinator", &cluster.members, "--config"]).arg(&config);
     run(setup.env("PATH", format!("{}:/usr/bin:/bin", config.parent().unwrap().display())));
     let text = fs::read_to_string(config).unwrap();
-    assert!(!text.contains("use_gpus") && text.contains(&format!("max_bytes = {}", 60_u64 << 30)), "{text}");
-    assert!(text.contains(&format!("store_bytes = {}", 60_u64 << 30)), "{text}");
+    assert!(!text.contains("use_gpus") && text.contains("disk_mb = 61440"), "{text}");
+    assert!(
+        ["max_bytes", "store_bytes"].iter().all(|key| text.contains(&format!("{key} = {}", 1_u64 << 40))),
+        "{text}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -174,9 +174,15 @@ async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_wor
     fs::write(&config, written.replace("2 EUR", "3 EUR")).unwrap();
     assert!(said(&mut ana.owner(&["reload"]), 0).contains("Prices: 3 EUR per CPU hour"));
 
+    let edited = fs::read_to_string(&config).unwrap().replace("max_unpaid_percent = 50", "max_unpaid_percent = 20");
+    let edited =
+        edited.replace("mon-sun", "mon,wed 18:00-08:00").replace("[limits]", "[limits]\nrefuse_checked = true");
+    fs::write(&config, edited).unwrap();
     said(&mut join(&["--overwrite"]), 0);
     let kept = fs::read_to_string(&config).unwrap();
-    assert!(["mon-sun", "ram_mb = 777", "3 EUR"].iter().all(|term| kept.contains(term)), "{kept}");
+    let terms =
+        ["\"mon wed 18:00-08:00\"", "ram_mb = 777", "3 EUR", "max_unpaid_percent = 20", "refuse_checked = true"];
+    assert!(terms.iter().all(|term| kept.contains(term)), "{kept}");
     let replaced = said(&mut join(&["-c", "other.toml", "--overwrite", "--per-cpu-hour", "0"]), 0);
     assert!(replaced.contains("replaces the running worker and its prices: 3 EUR"), "{replaced}");
     said(&mut ana.owner(&["stop"]), 0);

@@ -1,5 +1,6 @@
 //! `setup --service`: configures the package's service, starts it, and lets the started worker try its job types.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -57,6 +58,11 @@ pub(super) fn has_run() -> bool {
     Path::new(PACKAGE_DATA_DIR).join("worker.key").exists()
 }
 
+/// Whether this is the configuration that the package comes with, and so has no choice of an owner.
+pub(super) fn is_untouched(config: &Path) -> bool {
+    std::fs::read(config).is_ok_and(|bytes| bytes == include_bytes!("../../../deploy/etc/worker.toml"))
+}
+
 pub(super) fn start(text: &str, engine: Option<&str>, settings: &Settings) -> Result<(), Failure> {
     let is_invited = settings.invitation.is_some();
     let config = Path::new(PACKAGE_CONFIG);
@@ -95,9 +101,11 @@ fn write_drop_ins(engine: Option<&str>, offered: &[String]) -> std::io::Result<(
     std::fs::write(Path::new(DROP_INS).join("setup.conf"), [DROP_IN, &for_homes(offered), more].concat())
 }
 
-/// The service sees no home directory, except the parts that its owner offers.
+/// The service sees no home directory, except the parts that its owner offers, also by a link.
 fn for_homes(offered: &[String]) -> String {
-    let in_homes = offered.iter().filter(|path| Path::new(path).starts_with("/home"));
+    let targets = offered.iter().filter_map(|path| Some(Path::new(path).canonicalize().ok()?.to_str()?.to_owned()));
+    let paths: BTreeSet<String> = offered.iter().cloned().chain(targets).collect();
+    let in_homes = paths.iter().filter(|path| Path::new(path).starts_with("/home"));
     let line = |path: &String| format!("ProtectHome=tmpfs\nBindReadOnlyPaths=\"-{}\"\n", path.replace('%', "%%"));
     in_homes.map(line).collect()
 }

@@ -20,6 +20,10 @@ use crate::terminal::output::say;
 pub(super) struct Draft(pub Table);
 
 impl Draft {
+    pub fn get(&self, section: &str, key: &str) -> Option<&Value> {
+        self.0.get(section)?.get(key)
+    }
+
     pub fn set(&mut self, section: &str, key: &str, value: impl Into<Value>) {
         if let Value::Table(section) = self.0.entry(section).or_insert_with(|| Table::new().into()) {
             section.insert(key.to_owned(), value.into());
@@ -91,7 +95,9 @@ impl Interview {
         enter: impl Fn(&mut Draft, String),
     ) -> Result<Price, Failure> {
         let default = usual.map(|usual| market.show(usual)).unwrap_or_default();
-        self.ask(question, flag, &default, |draft, answer| {
+        let example = market.currency.as_ref().filter(|_| default.is_empty());
+        let example = example.map(|unit| format!(", such as 0.30 {}", unit.symbol())).unwrap_or_default();
+        self.ask(&format!("{question}{example}"), flag, &default, |draft, answer| {
             if let (Err(why), "") = (usual, answer) {
                 return Err(why.to_owned());
             }

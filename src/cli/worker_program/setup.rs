@@ -27,10 +27,7 @@ use crate::submit::mebibytes;
 use crate::terminal::output::{self, say};
 
 /// The highest value of `inputs.cache_bytes` and `outputs.store_bytes`.
-const CACHE_MAX_MB: i64 = 1 << 20;
-
-/// The lowest value of `outputs.store_bytes` that holds an output of the usual limit.
-const OUTPUTS_MIN_MB: i64 = 100;
+const CACHE_MAX_BYTES: i64 = 1 << 40;
 
 const NO_RUNS: &str = "warning: this worker will get no `ciro run` and no functions, because it has no container engine. \
                        Install podman, or add --run-here. Then repeat this command with --overwrite and the same answers";
@@ -127,6 +124,7 @@ pub(super) fn ask(args: &Args, flags: &Setup, purpose: Purpose) -> Result<Answer
     ollama::ask(&mut interview, flags, &market, skips_money, &runtime)?;
     job_types::ask_ssh(&mut interview, flags)?;
     ask_longest_run(&mut interview, flags, purpose)?;
+    replacement::keep_other_terms(&mut interview.draft, flags, &config);
     let settings = interview.draft.check().map_err(Failure::usage)?;
     if purpose != Purpose::Setup && flags.run.is_none() && !runs_client_code {
         say(NO_RUNS);
@@ -410,11 +408,10 @@ fn ask_disk(interview: &mut Interview, flags: &Setup, data_dir: &Path) -> Result
         let size = i64::try_from(mebibytes(answer)?).ok().filter(|size| *size > 0);
         let size = size.ok_or("expected a size, such as 50g")?;
         draft.set("limits", "disk_mb", size);
-        // The worker makes room within the disk by itself, so one file may have all of it.
-        for key in ["max_bytes", "cache_bytes"] {
-            draft.set("inputs", key, size.min(CACHE_MAX_MB) << 20);
+        // The worker makes room within the disk by itself, so that is the only limit which an owner must ever change.
+        for (section, key) in [("inputs", "max_bytes"), ("inputs", "cache_bytes"), ("outputs", "store_bytes")] {
+            draft.set(section, key, CACHE_MAX_BYTES);
         }
-        draft.set("outputs", "store_bytes", size.clamp(OUTPUTS_MIN_MB, CACHE_MAX_MB) << 20);
         Ok(())
     })
 }
@@ -464,10 +461,6 @@ fn summary(Answers { settings, config, .. }: &Answers) -> Result<(), Failure> {
     output::line(&format!("\nThe configuration is {}. Prices: {}.", config.display(), settings.price_list.describe()))?;
     output::line(&format!("Hours: {}.", settings.owner.hours.describe()))?;
     output::line(&format!("Longest run: {}.", output::duration(settings.file.limits.max_run_secs.into())))?;
-    output::line(&format!(
-        "Disk: {} MiB, which the files of jobs (inputs.cache_bytes) and their results and checkpoints \
-         (outputs.store_bytes) share.",
-        settings.file.limits.disk_mb
-    ))?;
+    output::line(&format!("Disk: {} MiB.", settings.file.limits.disk_mb))?;
     output::line(&format!("The worker keeps its key in {}.", settings.data_dir.display()))
 }

@@ -61,6 +61,9 @@ fn report(status: &Status) -> Result<(), Failure> {
         output::line(&format!("  {kind}: {}", problem.as_deref().map_or("works".to_owned(), printable)))?;
     }
     status.warnings.iter().for_each(|warning| say(&format!("warning: {}", printable(warning))));
+    for cause in status.causes.iter().filter(|cause| ["directory_unavailable", "paused"].contains(&&*cause.code)) {
+        say(&format!("warning: {}", printable(&cause.detail)));
+    }
     if types.values().any(Option::is_some) {
         let failure = Failure::new(Kind::Failed, "the worker runs, but takes no jobs of the types that do not work");
         return Err(failure.hint("fix the cause, and see `ciro-worker status`"));
