@@ -72,6 +72,9 @@ pub(super) fn reload(args: &Args) -> Result<(), Failure> {
     status.warnings.iter().for_each(|warning| output::say(&format!("warning: {}", printable(warning))));
     if !need_restart.is_empty() {
         output::say(&format!("warning: these keys change only at a restart: {}", printable(&need_restart.join(", "))));
+        if !status.running.is_empty() {
+            output::say("A restart ends the running jobs. `ciro-worker stop --when-idle` lets them finish first.");
+        }
     }
     output::line(&printable(&format!("reloaded. Prices: {}. Hours: {}", status.prices, status.hours)))
 }
@@ -153,5 +156,5 @@ fn failure(data_dir: &Path, error: &io::Error) -> Failure {
 
 fn not_running(data_dir: &Path) -> Failure {
     Failure::new(Kind::Failed, format!("no worker is running in {}", data_dir.display()))
-        .hint("start it, or name another one with --config or --data-dir")
+        .hint("start it, as with `systemctl enable --now ciro-worker`, or name another one with --config or --data-dir")
 }

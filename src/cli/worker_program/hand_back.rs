@@ -73,6 +73,7 @@ fn announce_losses(jobs: &[&RunningJob]) {
 
 /// Returns the first status without such jobs, or `None` if the worker has ended.
 fn until_handed_back(data_dir: &Path, takes_all: bool) -> Result<Option<Status>, Failure> {
+    let mut has_told_of_outage = false;
     while let Some(status) = send(data_dir, Order::HandBack)? {
         if !status.causes.iter().any(|cause| cause.code == "paused") {
             return Err(Failure::new(Kind::Failed, "the worker was resumed"));
@@ -83,6 +84,11 @@ fn until_handed_back(data_dir: &Path, takes_all: bool) -> Result<Option<Status>,
         };
         if is_done {
             return Ok(Some(status));
+        }
+        if !status.connected && !std::mem::replace(&mut has_told_of_outage, true) {
+            say(
+                "No coordinator answers. The programs end now, and the worker keeps the last saves of runs until one does.",
+            );
         }
         std::thread::sleep(POLL_INTERVAL);
     }

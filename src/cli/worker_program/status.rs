@@ -10,7 +10,7 @@ use ciro_worker::owner::status::{
 use indicatif::HumanBytes;
 
 use crate::error::printable;
-use crate::terminal::output::duration;
+use crate::terminal::output::{counted, duration};
 
 /// Longest list of running jobs or going prices, and of changes of the reputation. The JSON has all.
 const ITEMS_MAX: usize = 10;
@@ -86,15 +86,16 @@ fn causes(status: &Status) -> Vec<String> {
 }
 
 fn running(status: &Status) -> Vec<String> {
-    let mut lines =
-        vec![format!("{} of {}", status.running.len(), crate::terminal::output::counted(status.slots, "slot"))];
+    let mut lines = vec![format!("{} of {}", status.running.len(), counted(status.slots, "slot"))];
     for job in status.running.iter().take(ITEMS_MAX) {
         let limit = if job.metered { "up to " } else { "" };
-        let unsettled = if job.settled { "" } else { ", unsettled" };
+        let unsettled = if job.settled || status.market.is_unit { "" } else { ", unsettled" };
         let price = status.market.show(job.price);
         let name = job.name.as_ref().map(|name| format!(", named {name:?}")).unwrap_or_default();
         let time = duration(job.running_secs);
-        lines.push(format!("{} {}, {time}, for {limit}{price}{unsettled}{name}", job.id, job.r#type));
+        let longest = job.timeout_secs.map(|secs| format!(" of at most {}", duration(secs))).unwrap_or_default();
+        let gpus = if job.gpus > 0 { format!(" on {}", counted(job.gpus as u64, "GPU")) } else { String::new() };
+        lines.push(format!("{} {}{gpus}, {time}{longest}, for {limit}{price}{unsettled}{name}", job.id, job.r#type));
     }
     lines
 }
@@ -122,7 +123,7 @@ fn connection(open: &SshConnection) -> String {
 
 fn kept(process: &KeptProcess) -> String {
     let client = process.client.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
-    let (idle, jobs) = (duration(process.idle_secs), crate::terminal::output::counted(process.jobs, "job"));
+    let (idle, jobs) = (duration(process.idle_secs), counted(process.jobs, "job"));
     let gpu = if process.has_gpu { " and a GPU" } else { "" };
     format!("{}{client}, idle for {idle} after {jobs}, with {} MiB{gpu}", process.r#type, process.memory_mb)
 }
@@ -138,8 +139,7 @@ fn reputation(status: &Status) -> Option<String> {
 }
 
 fn rejected(status: &Status) -> Option<String> {
-    let (results, bids) =
-        (crate::terminal::output::counted(status.rejected.results, "result"), status.market.show(status.rejected.bids));
+    let (results, bids) = (counted(status.rejected.results, "result"), status.market.show(status.rejected.bids));
     (status.rejected.results > 0).then(|| {
         format!("{results} with bids of {bids} did not pass a check since the start; see limits.refuse_checked")
     })

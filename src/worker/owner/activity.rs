@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ciro_base::soft_state::UnavailableType;
 use ciro_base::wire;
@@ -90,6 +90,8 @@ pub(crate) struct Running {
     pub is_run: bool,
     pub asks_model: bool,
     pub since: Instant,
+    pub timeout: Duration,
+    pub gpus: usize,
     pub permits_ssh: bool,
     /// Set if the owner also allowed that when the job began.
     pub entrance: Option<Arc<Entrance>>,
@@ -111,6 +113,8 @@ impl Running {
             is_run: extras.is_run,
             asks_model: extras.model.is_some(),
             since,
+            timeout: work.timeout,
+            gpus: extras.grant.reserved_cards().len(),
             permits_ssh,
             entrance,
         }

@@ -295,6 +295,8 @@ fn running_jobs(activity: &Activity) -> Vec<RunningJob> {
         r#type: job.kind.clone(),
         name: job.name.clone(),
         running_secs: job.since.elapsed().as_secs(),
+        timeout_secs: Some(job.timeout.as_secs()),
+        gpus: job.gpus,
         saves: job.preemptible.is_some(),
         run: job.is_run,
         streamed: job.asks_model && job.log.was_read(),

@@ -113,6 +113,12 @@ pub struct RunningJob {
     #[serde(default)]
     pub name: Option<String>,
     pub running_secs: u64,
+    /// The longest time that it may run.
+    #[serde(default)]
+    pub timeout_secs: Option<u64>,
+    /// The number of GPUs that it has reserved.
+    #[serde(default)]
+    pub gpus: usize,
     pub price: Price,
     pub settled: bool,
     pub metered: bool,
