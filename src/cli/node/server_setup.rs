@@ -42,6 +42,9 @@ const PUBLIC_SHARES: &str = "People see each other's names and how many GPUs eac
 const PRIVATE_SHARES: &str =
     "warning: people cannot see who holds the GPUs until you run `ciro-coordinator share public`";
 
+const HAS_DATA: &str = "setup makes only new clusters. `systemctl enable --now ciro-coordinator` starts this one. After a \
+                        purge, first put back your node.toml: see docs/operations/backup.md";
+
 const BY_HAND: &str = "without the package: ciro-coordinator start --environment production --data-dir DIRECTORY \
                        --api-bind 0.0.0.0:8080 --set cluster.closed=true";
 
@@ -99,7 +102,7 @@ fn check_machine() -> Result<(), Failure> {
         Err(Failure::new(Kind::Refused, what).hint(hint))
     };
     if fs::read_dir(DATA_DIR).is_ok_and(|mut entries| entries.next().is_some()) {
-        return refused(format!("{DATA_DIR} has the data of a node"));
+        return Err(Failure::new(Kind::Refused, format!("{DATA_DIR} has the data of a node")).hint(HAS_DATA));
     }
     if fs::read(VARIABLES).is_ok_and(|text| !text.trim_ascii().is_empty()) {
         return refused(format!("{VARIABLES} has your own settings"));
