@@ -84,7 +84,9 @@ impl Files {
             let is_changing =
                 client.wants_count_of_copies() || client.read(|state| state.members().in_flight().is_some());
             let is_due = is_changing || counted_at.is_none_or(|at: std::time::Instant| at.elapsed() >= COUNT_EVERY);
-            if is_due && client.read(|state| state.files().are_any_on_members()) {
+            // Before its inventory is current, this node would seem to lack every file.
+            let is_current = self.0.inventory.lock().is_current();
+            if is_due && is_current && client.read(|state| state.files().are_any_on_members()) {
                 let began = clock::instant();
                 census = self.take_census(&census).await;
                 client.record_scarce_files(census.scarce);
