@@ -14,7 +14,7 @@ use ciro_domain::apply::restore::{Sinks, Through};
 use ciro_domain::basics::plural::{counted, counted_as};
 use ciro_domain::journal::Sink;
 use ciro_domain::state::archive::Segment;
-use ciro_domain::{Digest, NodeId};
+use ciro_domain::{Digest, NodeId, State};
 use ciro_mesh::Identity;
 use ciro_storage::{self as storage, OpenOptions};
 use ciro_submission::json_format::time;
@@ -131,14 +131,7 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
         "members": members,
         "files": {"restored": included, "lacking": lacking},
     });
-    if backup.state.is_below_floor() {
-        say(&format!(
-            "warning: the feature level was raised from {} to {}, which changes prices and bills: see \
-             docs/reference/releases.md. The release that took the backup cannot start on this data",
-            backup.state.level(),
-            state.level()
-        ));
-    }
+    warn_of_rules(&backup.state, &state);
     if may_be_billed_again > 0 {
         say(&format!(
             "warning: deposits or credit pay for {may_be_billed_again} unfinished jobs. Those that the old cluster has finished since \
@@ -158,6 +151,23 @@ pub async fn restore(args: RestoreArgs, remote: &Remote) -> Result<(), Failure> 
     }
     output::thing(&told)?;
     output::line("\nRestore the same file with the same members on each of the other members, then start all of them.")
+}
+
+/// Says in which rules and rights the restored cluster may differ from the old one.
+fn warn_of_rules(backed_up: &State, state: &State) {
+    if backed_up.is_below_floor() {
+        say(&format!(
+            "warning: the feature level was raised from {} to {}, which changes prices and bills: see \
+             docs/reference/releases.md. The release that took the backup cannot start on this data",
+            backed_up.level(),
+            state.level()
+        ));
+    }
+    if state.access().tokens().next().is_some() {
+        say(
+            "warning: tokens and admitted workers are those of the backup. Repeat each later `uninvite` and `token revoke`",
+        );
+    }
 }
 
 /// Checks that the data directory contains only the node's key, stored files, the rest of an interrupted attempt, and
@@ -224,7 +234,7 @@ async fn create_store(
     data: &Path,
     own: NodeId,
     members: &[String],
-    state: &ciro_domain::State,
+    state: &State,
     (backup, file): (&Backup, &Path),
 ) -> Result<(), Failure> {
     let making = data.join(PARTIAL_STORE);

@@ -61,7 +61,8 @@ pub async fn show_address(client: &Client, remote: &Remote) -> Result<(), Failur
     let words = Vec::from_iter(addresses.urls.iter().chain(&addresses.multiaddrs).map(|it| for_shell(it)));
     output::line(&format!("ciro-coordinator move {}", words.join(" ")))?;
     say(
-        "After a restore or a change of address, each person runs this command once on each machine. It has no secret.",
+        "After a restore or a change of address, each person runs this command once on each machine. It has no secret. \
+         With only the Python package, it begins with `ciro move`.",
     );
     addresses.warnings().for_each(|warning| say(&warning));
     Ok(())
