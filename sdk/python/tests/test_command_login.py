@@ -44,6 +44,25 @@ def test_an_invitation_in_a_mail_replaces_the_login_of_the_other_program(node):
     assert stored_login() == first
 
 
+def test_a_second_machine_is_told_two_ways_that_both_work(node, monkeypatch, tmp_path):
+    line = node("invite", "cy")
+    said(*LOGIN, line)
+    first = login_path().read_bytes()
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "second"))
+    refusal = said(*LOGIN, line, code=125)
+    assert "ciro-coordinator/login from the first" in refusal and "--client-only --same-person" in refusal
+    login_path().write_bytes(first)
+    assert "you have no runs" in said(*LOGIN[:-1], "ps")
+    assert "as cy" in said(*LOGIN, node("invite", "cy", "--client-only", "--same-person"))
+
+
+def test_move_is_a_command_of_ciro(node):
+    said(*LOGIN, node("invite", "dan"))
+    entry_point = "import sys; from ciro._command.main import main; sys.exit(main())"
+    assert "as dan" in said(sys.executable, "-c", entry_point, "move", node.url)
+    said(sys.executable, "-c", entry_point, "move", code=2)
+
+
 @pytest.mark.long
 def test_the_line_comes_from_a_file_or_from_standard_input(node):
     Path("mail.txt").write_text(f"Grüße\n{node('invite', 'eva')}\n", encoding="utf-16")

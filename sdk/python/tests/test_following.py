@@ -162,7 +162,7 @@ def test_one_command_moves_the_login_and_the_running_worker_to_a_restored_cluste
     new.start()
     refusal = cli(*RUN, code=3)
     assert "ciro-coordinator move" in refusal and new.id not in refusal
-    with Client() as ciro, pytest.raises(VerificationError, match="python -m ciro move"):
+    with Client() as ciro, pytest.raises(VerificationError, match="`ciro move"):
         ciro.run("sha256")
     until(lambda: "ciro-coordinator move" in worker("status"))
 

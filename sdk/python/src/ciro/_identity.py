@@ -12,8 +12,8 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from ._errors import VerificationError
 
 MOVED = (
-    "If the cluster has moved or was restored, run `ciro-coordinator move ADDRESS...` or `python -m ciro move "
-    "ADDRESS...` with the addresses from its administrator, who gets them from `cluster address`."
+    "If the cluster has moved or was restored, run `ciro-coordinator move ADDRESS...` or `ciro move ADDRESS...` "
+    "with the addresses from its administrator, who gets them from `cluster address`."
 )
 
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"

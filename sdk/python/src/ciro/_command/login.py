@@ -32,9 +32,14 @@ from .._urls import split
 _PATIENCE_SECS = 15
 _TEXT_BYTES_MAX = 1 << 20
 _ASK_FOR_INVITATION = "The cluster's administrator makes an invitation with `ciro-coordinator invite NAME`."
+_FURTHER_MACHINE = (
+    "A line works on one machine. For a further one, copy ~/.config/ciro-coordinator/login from the first, or ask the "
+    "administrator for `ciro-coordinator invite NAME --client-only --same-person`. Both keep your runs and balance."
+)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.epilog = _FURTHER_MACHINE
     parser.add_argument(
         "words",
         nargs="*",
@@ -106,6 +111,10 @@ async def _exchange(invitation: Invitation) -> Login:
     headers = {"Content-Type": "application/json"}
     try:
         answer = await transport.call("POST", "/access/login", body=invitation.request(), headers=headers)
+    except ApiError as error:
+        if error.code == "invitation_used":
+            error.hint = _FURTHER_MACHINE
+        raise
     finally:
         await transport.close()
     first = urls.index(transport.node_name) if transport.node_name in urls else 0

@@ -18,6 +18,7 @@ from .._transport import log
 _ABOUT = "Runs a command in a copy of your project on another machine, and brings back the files that it writes."
 _COMMANDS = {
     "login": "log in with the line of your invitation",
+    "move": "keep your login when the cluster has a new address",
     "run": "run a command in a copy of this project, and fetch its files",
     "shell": "open a shell in a copy of this project, and fetch its files",
     "ssh": "open a shell, run a command or forward a port in a running job",
