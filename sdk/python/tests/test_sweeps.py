@@ -109,6 +109,7 @@ def test_a_sweep_gives_one_table_and_a_retry_repeats_only_its_failures(ann):
     ann.write({"train.py": TRAIN + "# fixed"})
     retried = ann("run", "--retry", sweep, "--env", "FAILS=0").stderr
     assert "sweep: 2 runs" in retried and "--env 'RATE={lr}'" in retried and "have changed" in retried
+    assert f"the files of {sweep}.3 have moved to {ann.directory(f'{sweep}.3/seed=2,lr=0.5')}" in retried
     rows = table(ann, sweep, "--sort", "loss", "--reverse")
     assert column(rows, "loss") == [20, 10, 1, 0.5] and column(rows, "run")[0] == f"{sweep}.6"
     assert len(os.listdir(ann.directory())) == 4 and "model.txt" in ann.fetched(f"{sweep}.3/seed=2,lr=0.5")
@@ -241,6 +242,16 @@ def test_an_evaluation_waits_in_the_cluster_for_the_final_model(ann, lab, paddin
         ann("run", "--retry", training, "--env", "FAILS=0")
         ann("run", "--retry", ann.name)
         assert column(table(ann, ann.name), "twice") == [2, 4]
+
+
+def test_fetch_all_gets_each_unfetched_run_and_sweep_of_its_client(ann):
+    single = ann.run(*OPTIONS, "--detach", "python", "train.py", "7").stdout.strip()
+    sweep = ann.run(*OPTIONS, "--detach", "--each", "seed=1,2", "python", "train.py", "{seed}").stdout.strip()
+    until(lambda: ann("ps", "--state", "completed").stdout.count(" completed ") == 3)
+    assert "`ciro fetch --all`" in ann("ps").stderr
+    ann("fetch", "--all")
+    assert [ann.fetched(name)["model.txt"] for name in (single, f"{sweep}/seed=2")] == ["7.0", "2.0"]
+    assert "no unfetched runs" in ann("fetch", "--all").stderr
 
 
 def test_the_same_command_takes_over_the_options_and_needs_the_secrets(ann, lab):

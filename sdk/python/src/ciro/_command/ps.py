@@ -15,7 +15,7 @@ from .._runs.directory import was_fetched
 from .._runs.follow import wait_text
 from .._runs.on_worker._ciro_run.names import some
 from .._runs.outcome import outcome_of
-from .._runs.run import Run, own_runs, time_of
+from .._runs.run import Run, own_runs, time_of, unfetched
 from .._runs.screen import clock_text, duration_text, say, size_text
 from .._transport import Transport
 from . import tables
@@ -68,7 +68,7 @@ async def main(arguments: argparse.Namespace) -> int:
         is_filtered = any([arguments.sweep, arguments.project, arguments.state, arguments.search])
         runs = await (_matching(transport, arguments) if is_filtered else _runs(transport, arguments.all))
         currency = await currency_of(transport)
-        cluster, waits, unfetched = await asyncio.gather(
+        cluster, waits, on_unfetched = await asyncio.gather(
             shares.shares_of(transport), _waits(transport, runs), _on_unfetched(transport)
         )
         await _tell_balance(transport, currency)
@@ -79,7 +79,7 @@ async def main(arguments: argparse.Namespace) -> int:
     _print_runs(runs, currency, joins_sweeps=not (arguments.sweep or arguments.state or arguments.search))
     of_runs = [sentence for run in runs for sentence in (utilization.on_idle_gpus(run), _on_files(run)) if sentence]
     more = [f"{len(of_runs) - _SENTENCES_MAX} more such lines are left out"] * (len(of_runs) > _SENTENCES_MAX)
-    for sentence in [*waits, *of_runs[:_SENTENCES_MAX], *more, *unfetched]:
+    for sentence in [*waits, *of_runs[:_SENTENCES_MAX], *more, *on_unfetched]:
         say(sentence)
     return 0
 
@@ -108,11 +108,11 @@ def _on_files(run: Run) -> str:
 async def _on_unfetched(transport: Transport) -> list[str]:
     """Also about runs that are too old for the table."""
     try:
-        caller, listed = await asyncio.gather(transport.call("GET", "/access/me"), transport.call("GET", "/files/runs"))
+        listed = await unfetched(transport)
     except ApiError:
         # A node of 0.7.0.
         return []
-    own = [run for run in listed["runs"] if run["client"] == caller["client"]]
+    own = listed["runs"]
     told = [
         f"only {', '.join(run['kept_on'])} has the last save of {run['name']} ({size_text(run['kept_bytes'])}): "
         f"`ciro fetch {run['name']}` gets it while that worker is on"
@@ -120,7 +120,7 @@ async def _on_unfetched(transport: Transport) -> list[str]:
         if run["kept_on"]
     ]
     if stored := [f"{run['name']} ({size_text(run['stored_bytes'])})" for run in own if run["stored_bytes"]]:
-        told.append(f"not fetched: {some(stored)}. `ciro fetch NAME...` gets their files, and `ciro rm` gives them up")
+        told.append(f"not fetched: {some(stored)}. `ciro fetch --all` gets their files, and `ciro rm` gives them up")
     return told + ([f"your next run is refused: {listed['refusal']}"] if listed["refusal"] else [])
 
 

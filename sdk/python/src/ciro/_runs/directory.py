@@ -25,6 +25,7 @@ from .._errors import CiroError
 from .combinations import Values, label_of
 from .on_worker._ciro_run.names import some
 from .run import Part, Run
+from .screen import say
 from .unpacking import name_on_worker
 
 # The earlier versions of files that may be half written, and the files of an attempt that no later one has continued.
@@ -95,6 +96,7 @@ def make_way_for(part: Part, into: Path | None) -> None:
         if not os.path.lexists(aside):
             aside.parent.mkdir(parents=True, exist_ok=True)
             shutil.move(taken, aside)
+            say(f"{run.name} repeats {label_of(values)}, so the files of {found['name']} have moved to {aside}")
 
 
 def _as_directory(name: str) -> str:

@@ -203,7 +203,7 @@ def _check_source(run: Run, options: Options, is_closed: bool) -> None:
 
 async def _check_unfetched(transport: Transport) -> None:
     if refusal := (await transport.call("GET", "/files/runs", {"consistency": "linearizable"}))["refusal"]:
-        hint = "Get their files with `ciro fetch NAME...`, or give them up with `ciro rm NAME...`."
+        hint = "Get their files with `ciro fetch --all`, or give them up with `ciro rm NAME...`."
         raise CiroError("unfetched_runs", refusal, hint)
 
 

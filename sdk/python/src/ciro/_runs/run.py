@@ -1,5 +1,6 @@
 """A run as the cluster shows it, and how the user's runs are found."""
 
+import asyncio
 import contextlib
 import datetime
 import re
@@ -113,6 +114,13 @@ async def own_runs(transport: Transport, **filters: str | int) -> AsyncGenerator
         if not page["next_cursor"]:
             return
         query["cursor"] = page["next_cursor"]
+
+
+async def unfetched(transport: Transport, **query: str) -> dict[str, Any]:
+    """Returns the answer of `GET /files/runs` with only this client's runs. An administrator sees those of all."""
+    asked = transport.call("GET", "/files/runs", dict(query))
+    caller, listed = await asyncio.gather(transport.call("GET", "/access/me"), asked)
+    return {**listed, "runs": [run for run in listed["runs"] if run["client"] == caller["client"]]}
 
 
 async def newest(transport: Transport, project: str | None = None, **filters: str) -> Run | None:
