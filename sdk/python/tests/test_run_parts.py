@@ -1,5 +1,6 @@
 """The parts of `ciro run` that need no cluster."""
 
+import asyncio
 import io
 import os
 import random
@@ -15,10 +16,10 @@ from run_user import read, write
 from ciro import CiroError, _file_cache
 from ciro._amounts import Currency
 from ciro._functions.job_options import COMMAND
-from ciro._runs import command_line, gpu_variable, offers, parcel, placement, selection, utilization
+from ciro._runs import command_line, follow, gpu_variable, offers, parcel, placement, selection, utilization
 from ciro._runs.directory import drafts_in, place, record_in
 from ciro._runs.money import Funds
-from ciro._runs.own_view import Lab
+from ciro._runs.own_view import Lab, Needs
 from ciro._runs.packages import home
 from ciro._runs.run import Run
 from ciro._runs.screen import Filter, plain
@@ -456,3 +457,25 @@ def test_an_idle_gpu_is_told_after_ten_minutes():
         return utilization.on_idle_gpus(Run({**job, "utilization": {"gpu_idle_secs": seconds}}))
 
     assert not told(599) and told(660).startswith("the GPU of a has been idle for 11m")
+
+
+def test_a_refusal_names_the_wish_that_has_removed_the_fitting_worker():
+    cellar = offer(gpu_model="RTX 4090", own_view=True, directories=["/nas"], cpus=4)
+    lab = {COMMAND: [offer(gpu_model="RTX 3060", own_view=True), cellar]}
+    for wishes, detail in [
+        ({"view": Needs(["/nas"]), "gpu_model": "3060"}, "that offers /nas has a GPU of the model 3060"),
+        ({"gpu_model": "4090", "cpus": 8}, "that has a GPU of the model 4090 has 1 GPU, 8 CPUs"),
+    ]:
+        with pytest.raises(CiroError, match=f"^no worker {detail}") as raised:
+            placed(lab, **wishes)
+        assert "driver" not in raised.value.hint
+
+
+@pytest.mark.parametrize("free_gpus", [0, 1])
+def test_a_waiting_run_is_told_of_a_free_pc_that_is_too_small_for_it(free_gpus):
+    run = Run({"id": "n2", "run": {"project": "p"}, "state": "pending", "attempt": 0, "resources": {"gpus": 1}})
+    misfit = {"requirement": "resources", "wanted": "2 CPUs", "offered": "1 CPU"}
+    worker = {"worker_id": "new", "state": "online", "gpus": {"free": free_gpus}, "misfits": [misfit]}
+    explanation = {"reason": "no_worker_available", "detail": "it waits for old", "workers": [worker]}
+    text = asyncio.run(follow.wait_text(run, explanation, None))
+    assert ("new is free, but has 1 CPU" in text and "`ciro cancel n2`" in text) == bool(free_gpus)

@@ -137,13 +137,32 @@ async def wait_text(run: Run, explanation: dict[str, Any], transport: Transport)
     if explanation["reason"] == "balance_low" and run.is_interrupted():
         again = f"`ciro cancel {run.name}`, and start it again with `--from {run.name}` and without --timeout"
         reason += f"\nTo continue with the time that the balance pays for, run {again}."
+    if advice := _on_smaller_worker(run, explanation):
+        reason += f"\n{advice}"
     return f"{run.name} waits{' to continue' * run.is_interrupted()}: {reason}"
+
+
+def _on_smaller_worker(run: Run, explanation: dict[str, Any]) -> str:
+    """The defaults of a run were sized at its submission, so a PC that has come since may be too small for them."""
+    if explanation["reason"] not in ("no_worker_available", "no_worker_fits"):
+        return ""
+    gpus = (run.job.get("resources") or {}).get("gpus", 0)
+    for worker in explanation["workers"]:
+        is_free = worker["state"] == "online" and worker.get("gpus", {}).get("free", 0) >= gpus
+        if is_free and [it["requirement"] for it in worker["misfits"]] == ["resources"]:
+            name = explanation.get("worker_names", {}).get(worker["worker_id"]) or worker["worker_id"][-8:]
+            misfit = worker["misfits"][0]
+            return (
+                f"{name} is free, but has {misfit['offered']}, and the run asks for {misfit['wanted']}. If that is "
+                f"enough, run `ciro cancel {run.name}` and start it again: the defaults then shrink to fit."
+            )
+    return ""
 
 
 def _news(run: Run, explanation: dict[str, Any]) -> str:
     """A wait is told again when this changes: when the run becomes the next one, but not at each step towards that."""
     steps = [step for step in _STEPS if step in explanation["detail"]]
-    return f"{run.attempt} {explanation['reason']} {steps}"
+    return f"{run.attempt} {explanation['reason']} {steps} {bool(_on_smaller_worker(run, explanation))}"
 
 
 class Log:

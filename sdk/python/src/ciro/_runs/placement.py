@@ -103,18 +103,9 @@ def place(job_types: Sequence[Mapping[str, Any]], wishes: Wishes) -> Placement:
     offers = _keep(offers, lambda it: it["runs"], "no worker for it takes runs", hint)
     hint = "A run pays for its time, so an owner must set price.per_cpu_hour or price.per_gpu_hour, or no price at all."
     offers = _keep(offers, lambda it: it["metered"], "no worker has hourly prices", hint)
-    hint = "Leave out --trusted, or ask the operator to run `ciro-coordinator worker trust`."
-    offers = _keep(offers, lambda it: it["trusted"] or not wishes.trusted, "no worker for it is trusted", hint)
-    hint = (
-        "That is their owners' choice: they allow it with `ssh = true` in the job type of their worker's configuration."
-    )
-    offers = _keep(offers, lambda it: it["ssh"] or not wishes.needs_ssh, "no worker for it allows SSH", hint)
-    if view := wishes.view:
-        hint = "An owner offers a directory with `ciro-worker join --offer-dir PATH`, and --data PATH uploads one."
-        wanted = f"offers all of {', '.join(view.directories)}" if view.directories else "has a sandbox"
-        offers = _keep(offers, view.are_met_by, f"no worker for it {wanted}", hint if view.directories else "")
-    offers = _with_chosen_gpu(offers, wishes)
-    offers = _large_enough(offers, wishes)
+    left = _with_access(_Candidates(offers), wishes)
+    left = _with_chosen_gpu(left, wishes)
+    offers = _large_enough(left, wishes).offers
     offers = _of_one_kind(offers, wishes)
     resources, reduced = _resources(preferred(offers), wishes)
     offers = [it for it in offers if it["cpus"] >= resources["cpus"] and it["ram_mb"] >= resources["ram_mb"]]
@@ -125,6 +116,37 @@ def _keep(offers: list[Offer], fits: Callable[[Offer], object], detail: str, hin
     if kept := [offer for offer in offers if fits(offer)]:
         return kept
     raise CiroError("no_worker_fits", detail, hint)
+
+
+class _Candidates(NamedTuple):
+    """The offers that meet the user's wishes so far. A refusal names each earlier wish that has removed one."""
+
+    offers: list[Offer]
+    # Each completes "no worker that", as "is trusted" does.
+    traits: tuple[str, ...] = ()
+
+    def that(self, trait: str, fits: Callable[[Offer], object], hint: str) -> "_Candidates":
+        subject = f"that {' and '.join(self.traits)}" if self.traits else "for it"
+        kept = _keep(self.offers, fits, f"no worker {subject} {trait}", hint)
+        return self if len(kept) == len(self.offers) else _Candidates(kept, (*self.traits, trait))
+
+
+def _with_access(left: _Candidates, wishes: Wishes) -> _Candidates:
+    if wishes.trusted:
+        hint = "Leave out --trusted, or ask the operator to run `ciro-coordinator worker trust`."
+        left = left.that("is trusted", lambda it: it["trusted"], hint)
+    if wishes.needs_ssh:
+        hint = (
+            "That is their owners' choice: "
+            "they allow it with `ssh = true` in the job type of their worker's configuration."
+        )
+        left = left.that("allows SSH", lambda it: it["ssh"], hint)
+    if wishes.view and wishes.view.directories:
+        hint = "An owner offers a directory with `ciro-worker join --offer-dir PATH`, and --data PATH uploads one."
+        left = left.that(f"offers {' and '.join(wishes.view.directories)}", wishes.view.are_met_by, hint)
+    elif wishes.view:
+        left = left.that("has a sandbox", wishes.view.are_met_by, "")
+    return left
 
 
 def _with_python(offers: list[Offer], wishes: Wishes, image: str) -> list[Offer]:
@@ -150,33 +172,33 @@ def _can_install(offer: Offer) -> bool:
     return bool(offer.get("own_view")) and offer["network"] is not False
 
 
-def _with_chosen_gpu(offers: list[Offer], wishes: Wishes) -> list[Offer]:
-    by_size = sorted((it for it in offers if it["gpus"]), key=lambda it: -it["gpu_memory_mb"])
+def _with_chosen_gpu(left: _Candidates, wishes: Wishes) -> _Candidates:
+    by_size = sorted((it for it in left.offers if it["gpus"]), key=lambda it: -it["gpu_memory_mb"])
     have = "; ".join(list(dict.fromkeys(map(gpu_text, by_size)))[:_GPUS_NAMED_MAX])
-    hint = f"Their GPUs are: {have or 'none'}. `ciro ps --workers` lists them. {_BROKEN_DRIVER}"
+    hint = f"Their GPUs are: {have or 'none'}. `ciro ps --workers` lists all."
+    if not left.traits:
+        hint += f" {_BROKEN_DRIVER}"
     if model := wishes.gpu_model:
-        detail = f"no worker for it has a GPU of the model {model}"
-        offers = _keep(offers, lambda it: it["gpus"] and has_gpu_model(it, model), detail, hint)
+        left = left.that(f"has a GPU of the model {model}", lambda it: it["gpus"] and has_gpu_model(it, model), hint)
     if memory_mb := wishes.gpu_memory_mb:
-        detail = f"no worker for it has a GPU{f' of the model {model}' * bool(model)} with {memory_text(memory_mb)}"
-        offers = _keep(offers, lambda it: it["gpus"] and has_gpu_memory(it, memory_mb), detail, hint)
+        trait = f"has a GPU with {memory_text(memory_mb)}"
+        left = left.that(trait, lambda it: it["gpus"] and has_gpu_memory(it, memory_mb), hint)
     if wishes.idle_timeout_secs:
         hint = "Leave out --idle-timeout, or ask an owner to upgrade ciro-worker."
-        offers = _keep(offers, lambda it: it.get("measures"), "no worker for it measures its GPUs", hint)
-    return offers
+        left = left.that("measures its GPUs", lambda it: it.get("measures"), hint)
+    return left
 
 
-def _large_enough(offers: list[Offer], wishes: Wishes) -> list[Offer]:
+def _large_enough(left: _Candidates, wishes: Wishes) -> _Candidates:
     def fits(offer: Offer) -> bool:
         return bool(offer["gpus"] >= wishes.gpus and offer["cpus"] >= cpus and offer["ram_mb"] >= ram_mb)
 
     cpus, ram_mb = wishes.cpus or 0, wishes.ram_mb or 0
-    sizes = sorted({(it["gpus"], it["cpus"], it["ram_mb"]) for it in offers}, reverse=True)[:3]
+    sizes = sorted({(it["gpus"], it["cpus"], it["ram_mb"]) for it in left.offers}, reverse=True)[:3]
     have = "; ".join(resources_text(cpus, ram_mb, gpus) for gpus, cpus, ram_mb in sizes)
-    detail = f"no worker for it has {resources_text(cpus, ram_mb, wishes.gpus)}"
-    has_reserve = any(it.get("keeps_reserve") for it in offers)
+    has_reserve = any(it.get("keeps_reserve") for it in left.offers)
     reserve = " That is without what they keep for runs with a GPU (capabilities.gpu_reserve)." * has_reserve
-    return _keep(offers, fits, detail, f"The largest have {have}.{reserve}")
+    return left.that(f"has {resources_text(cpus, ram_mb, wishes.gpus)}", fits, f"The largest have {have}.{reserve}")
 
 
 def _of_one_kind(offers: list[Offer], wishes: Wishes) -> list[Offer]:
