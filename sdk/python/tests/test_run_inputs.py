@@ -17,6 +17,8 @@ from ciro._runs.own_view import Lab
 
 SEED = int(os.environ.get("CIRO_TEST_SEED") or random.randrange(2**32))
 TOKEN = "hf_" + "aB3" * 12
+NO_LAB = Lab()
+LAB = Lab(("/data", "/mnt/nas"), has_own_views=True, shows_only_system=True)
 
 
 @pytest.fixture
@@ -34,9 +36,9 @@ def options(line=""):
     return run_options.options_of(main._parse(["run", *shlex.split(line), "true"]))
 
 
-def settled(line="python train.py", is_private=True):
+def settled(line="python train.py", is_private=True, lab=NO_LAB):
     found = run_options.options_of(main._parse(["run", *shlex.split(line)]))
-    return contents.settle(selection.find_root(), command_line.parse(found.command), found.wanted, is_private, Lab())
+    return contents.settle(selection.find_root(), command_line.parse(found.command), found.wanted, is_private, lab)
 
 
 def sent(line="python train.py", is_private=True):
@@ -317,3 +319,37 @@ def test_windows_gets_a_file_whose_name_it_forbids_under_another_one(name):
     local = unpacking.for_windows(name)
     assert not re.search(r"[:\r\\]|\.$|^con\.", local) and Path(local).name == local
     assert unpacking.from_windows(local) == name
+
+
+@pytest.mark.parametrize(
+    ("files", "paths"),
+    [
+        ({"train.py": "open('/mnt/nas/cifar/train.csv')"}, {"/mnt/nas/cifar/train.csv": "train.py"}),
+        ({"train.py": "import sets", "sets.py": "load(f'/data/{name}.npz')"}, {"/data/*.npz": "sets.py"}),
+        ({"train.py": "", "config.yaml": "root: /mnt/nas/cifar"}, {"/mnt/nas/cifar": "config.yaml"}),
+        ({"train.py": "", "unused.py": "open('/mnt/nas/a')"}, {}),
+        ({"train.py": "open('data/a'); open(root + '/data/a'); open(f'{root}/data'); open('/database')"}, {}),
+        ({"train.py": "# open('/mnt/nas/a')"}, {}),
+    ],
+)
+def test_a_path_of_the_lab_that_the_code_spells_out_is_needed_unless_it_is_declined(root, files, paths):
+    write(root, files)
+    assert settled(lab=LAB).lab_paths_in_code == paths
+    assert not settled("--without /mnt/nas/ --without /data python train.py", lab=LAB).lab_paths_in_code
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["true --out /mnt/nas/cy", "true log_dir=/mnt/nas", "OUTPUT_DIR=/mnt/nas/cy true", "true --out=link/run1"],
+)
+def test_an_output_in_a_directory_of_the_lab_is_refused(root, line):
+    (root / "link").symlink_to("/mnt/nas/cy")
+    assert "read-only" in refusal(settled, line, lab=LAB).detail
+    assert settled("true --data /mnt/nas/cy --resume link/last.pt --out new", lab=LAB)
+
+
+def test_a_second_from_is_told_a_way_to_the_files_of_several_runs(root, monkeypatch, tmp_path):
+    assert "--data ~/ciro-runs/PROJECT/NAME" in refusal(options, "--from a --from b").hint
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    write(tmp_path / "home/ciro-runs/nets", {"a/model": "", "b/seed=1/model": ""})
+    assert sent("--data ~/ciro-runs/nets/a --data ~/ciro-runs/nets/b true") == {"a/model", "b/seed=1/model"}

@@ -183,6 +183,10 @@ def test_a_lab_directory_is_read_on_the_pc_that_offers_it(lab, user):
     assert done.stdout == "from the NAS" and user.fetched() == {}
     assert "read on the worker" in done.stderr and "warning" not in done.stderr and "data, read" not in done.stderr
     assert user.job()["sandbox"]["directories"] == [str(lab.nas)]
+    user.write({"read.sh": f"cat {lab.nas}/set/a.txt"})
+    (user.project / "data").unlink()
+    assert user.run("--no-packages", "sh", "read.sh").stdout == "from the NAS"
+    assert user.job()["sandbox"]["directories"] == [str(lab.nas)]
     for words in (["--needs", "/nas/other", "true"], ["cat", "/nas/other/a.txt"]):
         said = user.run("--no-packages", *words, code=125).stderr
         assert "--data /nas/other" in said and "--offer-dir" in said

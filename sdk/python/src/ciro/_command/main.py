@@ -38,6 +38,10 @@ _EXAMPLES = """examples:
   ciro run --gpus 1 --each seed=1..5 python train.py --seed {seed}
 
 `ciro COMMAND --help` has the options. `ciro-coordinator` has all other commands, and shares the login."""
+_SEVERAL_RUNS = (
+    "For the files of several runs, get them with `ciro fetch NAME...`, and add --data ~/ciro-runs/PROJECT/NAME for "
+    "each run or sweep. The command finds them in the directory NAME."
+)
 
 
 class _Once(argparse.Action):
@@ -47,7 +51,10 @@ class _Once(argparse.Action):
         self, parser: argparse.ArgumentParser, given: argparse.Namespace, value: Any, option: str | None = None
     ) -> None:
         if vars(given).setdefault(f"first {self.dest}", value) != value:
-            parser.error(f"{option} is given twice, but takes only one value")
+            detail = f"{option} is given twice, but takes only one value"
+            if option == "--from":
+                raise CiroError("usage", detail, _SEVERAL_RUNS)
+            parser.error(detail)
         setattr(given, self.dest, value)
 
 

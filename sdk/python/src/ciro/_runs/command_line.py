@@ -110,6 +110,8 @@ class Placed(NamedTuple):
     # The paths that it names in the lab's directories, and those in /tmp.
     of_lab: list[str]
     temporary: list[str]
+    # The paths in the project that it writes to, each with its option.
+    outputs: dict[Path, str]
 
 
 def place(command: Command, root: Path, data: Sequence[Data], lab: Lab) -> Placed:
@@ -129,11 +131,11 @@ def place_all(commands: Sequence[Command], root: Path, data: Sequence[Data], lab
     placed = []
     for command in commands:
         words = [first, *(in_word(*pair) for pair in itertools.pairwise([program, *command.words[1:]]))]
-        placed.append(Command(words, {name: relative(value) for name, value in command.env.items()}, command.uv))
+        placed.append(Command(words, {name: relative(value, name) for name, value in command.env.items()}, command.uv))
     words, env = words_of_all(placed), placed[0].env
     # Such as in the line of `sh -c`, or in a list of paths.
     within = [path for text in [*words, *env.values()] for path in lab.paths_in(text)]
-    return Placed(words, env, paths.named, within, paths.temporary), placed
+    return Placed(words, env, paths.named, within, paths.temporary, paths.outputs), placed
 
 
 def words_of_all(commands: Sequence[Command]) -> list[str]:
@@ -146,11 +148,18 @@ def words_of_all(commands: Sequence[Command]) -> list[str]:
     return [*first.words, *others, *(f"{name}={value}" for name, value in variables if first.env[name] != value)]
 
 
+def refusal_to_write(option: str, place: str) -> CiroError:
+    """The `place` is in one of the lab's directories."""
+    hint = "For results, name a path inside the project, and they come back. If the command only reads it, use sh -c."
+    return CiroError("outside_project", f"{option} writes to {place}, but the lab's directories are read-only", hint)
+
+
 class _Paths:
     def __init__(self, root: Path, data: Sequence[Data], lab: Lab) -> None:
         self._root, self._data, self._lab, self._here = root, data, lab, Path.cwd()
         self.named: list[Path] = []
         self.temporary: list[str] = []
+        self.outputs: dict[Path, str] = {}
 
     def in_word(self, previous: str, word: str) -> str:
         """The path is the whole word, or the value of an option such as --out=PATH."""
@@ -170,12 +179,16 @@ class _Paths:
         typed = path
         if is_absolute and not path.is_relative_to(self._root):
             path = Path(os.path.realpath(path))
+        is_output = is_written(f" {option} ")
         if not path.is_relative_to(self._root):
-            for on_worker in (text, typed.as_posix(), path.as_posix()):
-                if self._lab.directory_of(on_worker):
-                    return on_worker
-            self._check_outside(path, text, is_absolute, option)
-            return text
+            on_worker = next(filter(self._lab.directory_of, [text, typed.as_posix(), path.as_posix()]), None)
+            if not on_worker:
+                self._check_outside(path, text, is_absolute, option)
+            elif is_output:
+                raise refusal_to_write(option, text)
+            return on_worker or text
+        if is_output:
+            self.outputs[path] = option
         if exists := os.path.lexists(path):
             self.named.append(path)
         has_backslashes = os.name == "nt" and "\\" in text and exists

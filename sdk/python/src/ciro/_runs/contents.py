@@ -39,6 +39,8 @@ class Contents(NamedTuple):
     secrets: dict[str, str]
     # One for each combination.
     commands: list[Command]
+    # Each path has the name of a file that spells it out.
+    lab_paths_in_code: dict[str, str]
 
 
 class _Attempt(NamedTuple):
@@ -83,11 +85,13 @@ def settle(
             raise _refusal_of_all(root, wanted, last.lacking, attempt, is_private)
         wanted = _with_options(root, wanted, _answers(root, last.lacking, is_private))
     _check_declined(root, declined, last.files)
+    _check_outputs(root, last.command, last.files)
     if last.with_credentials:
         raise _refusal_of_credentials(root, last.with_credentials)
     if (program := Path(last.command.words[0]).name) in _COMPARE_TIMES and not last.files.copy_data():
         say(f"warning: data of that size keeps no times, so {program} cannot tell whether a target is older than it")
-    return Contents(last.command, last.files, wanted.secrets, last.commands)
+    in_code = missing.lab_paths(root, last.command, last.files, lab, declined)
+    return Contents(last.command, last.files, wanted.secrets, last.commands, in_code)
 
 
 def _check_command(words: Sequence[str], env: dict[str, str]) -> None:
@@ -113,6 +117,14 @@ def _check_declined(root: Path, declined: Sequence[str], files: Selection) -> No
             pattern = shlex.quote(f"/{_ignore.escaped(selection.shown(name))}")
             detail = f"--without {text} would not keep it here, because it is a part of the project"
             raise CiroError("usage", detail, f"To leave it out, write in its place: --exclude {pattern}")
+
+
+def _check_outputs(root: Path, command: Placed, files: Selection) -> None:
+    """A link of the project may lead into one of the lab's directories."""
+    for path, option in command.outputs.items():
+        for link, target in files.links.items():
+            if _has_any(link, [selection.name_of(path, root)]):
+                raise command_line.refusal_to_write(option, f"{selection.shown(link)}, a link to {target}")
 
 
 def _has_any(top: str, names: Sequence[str]) -> bool:

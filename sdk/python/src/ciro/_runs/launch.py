@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import json
+import shlex
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -111,7 +112,7 @@ async def _settle(transport: Transport, options: Options, groups: list[Group]) -
         await _check_address(transport, options.notify)
     lab = own_view.lab_of(cluster, bool(caller["client"]), options.wishes.image)
     found = contents.settle(root, typed, options.wanted, is_private, lab, combinations)
-    of_lab = [*options.needs, *found.command.of_lab, *found.files.links.values()]
+    of_lab = [*options.needs, *found.command.of_lab, *found.files.links.values(), *found.lab_paths_in_code]
     needs = _needs_of(options, found.command, found.secrets, lab, of_lab)
     funds = await funds_of(transport, caller["prepaid"], options.max_price)
     awaits_fetch = cluster["feature_level"] >= LEVEL and bool(caller["client"])
@@ -123,7 +124,7 @@ async def _settle(transport: Transport, options: Options, groups: list[Group]) -
     at_home = home.find(typed.words[0], typed.uv, root) if options.has_packages else home.own()
     wishes = options.wishes._replace(cpus_limit=limit.get("cpus"), view=needs, python=at_home.minor_version())
     wishes = _for_commands(wishes, max(map(len, groups)))._replace(may_install=wishes.may_install and lab.has_own_views)
-    place = _place(cluster, wishes)
+    place = _place(cluster, wishes, found.lab_paths_in_code)
     placement.timeout(place, options.timeout_secs, funds)
     shares.check_limit(limit, place.resources)
 
@@ -185,13 +186,18 @@ def _confirm(groups: list[Group], options: Options) -> None:
         raise CiroError("not_confirmed", "nothing was started")
 
 
-def _place(cluster: offers.Cluster, wishes: Wishes) -> Placement:
+def _place(cluster: offers.Cluster, wishes: Wishes, lab_paths_in_code: dict[str, str]) -> Placement:
     try:
         return placement.place(cluster["job_types"], wishes)
     except CiroError as error:
-        if not wishes.worker:
-            raise
-        raise CiroError(error.code, f"with --worker {wishes.worker}, {error.detail}", error.hint) from None
+        detail = f"with --worker {wishes.worker}, {error.detail}" if wishes.worker else error.detail
+        hints = [error.hint]
+        for directory in wishes.view.directories if wishes.view else []:
+            files = [file for path, file in lab_paths_in_code.items() if f"{path}/".startswith(f"{directory}/")]
+            if files and directory in detail:
+                option = f"--without {shlex.quote(directory)}"
+                hints.append(f"{files[0]} names a path in {directory}. If the run does not read it, add {option}.")
+        raise CiroError(error.code, detail, "\n".join(hints).strip()) from None
 
 
 def _check_source(run: Run, options: Options, is_closed: bool) -> None:

@@ -1,4 +1,4 @@
-"""Finds what a command has here and would lack on a worker: files that are not sent, and exported variables.
+"""Finds what a command has here and would lack on a worker: unsent files, exported variables, and the lab's data.
 
 Invariants
 
@@ -19,6 +19,7 @@ from typing import NamedTuple
 from . import packages, readings, references
 from .command_line import Placed
 from .on_worker._ciro_run.plan import SHELL_SUFFIXES
+from .own_view import Lab
 from .packages.mentions import CONFIGURATIONS
 from .readings import Reading
 from .selection import Entry, Selection, name_of, shown
@@ -77,6 +78,19 @@ def find(
     unconfirmed = [Missing(shown(name), False, file, True) for name, file in files.unconfirmed.items()]
     tops += [it for it in unconfirmed if it.name not in settled and it.name not in paths]
     return sorted([*(Missing(name, True, file) for name, file in variables.items()), *tops])
+
+
+def lab_paths(root: Path, command: Placed, files: Selection, lab: Lab, declined: Iterable[str]) -> dict[str, str]:
+    """Maps each path in the lab's directories that the command's code reads to a file that names it."""
+    if not lab.directories:
+        return {}
+    unwanted = Lab(tuple(posixpath.normpath(it) for it in declined))
+    found: dict[str, list[str]] = {}
+    for name, paths in readings.absolute_paths_in(root, files.code).items():
+        if wanted := [path for path in paths if lab.directory_of(path) and not unwanted.directory_of(path)]:
+            found[name] = wanted
+    used = _used_files(root, command, files) if found else []
+    return {path: shown(entry.name) for entry in used for path in found.get(entry.name, [])}
 
 
 def _used_files(root: Path, command: Placed, files: Selection) -> list[Entry]:

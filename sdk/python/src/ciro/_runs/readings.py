@@ -35,6 +35,11 @@ def paths_in(root: Path, code: Iterable[Entry]) -> dict[str, list[str]]:
     return _read_all("paths", root, code, _paths_of)
 
 
+def absolute_paths_in(root: Path, code: Iterable[Entry]) -> dict[str, list[str]]:
+    """Maps the name of each file to the absolute paths that it may read."""
+    return _read_all("absolute-paths", root, code, _absolute_paths_of)
+
+
 def _read_all(kind: str, root: Path, code: Iterable[Entry], read: Callable[[Entry], object]) -> dict[str, Any]:
     cache = FileCache(kind, str(root), _FORMAT)
     found = {}
@@ -52,6 +57,10 @@ def _reading_of(entry: Entry) -> Reading:
 
 def _paths_of(entry: Entry) -> list[str]:
     return sorted(references.paths_in(posixpath.basename(entry.name), _text_of(entry)))
+
+
+def _absolute_paths_of(entry: Entry) -> list[str]:
+    return sorted(references.absolute_paths_in(posixpath.basename(entry.name), _text_of(entry)))
 
 
 def _text_of(entry: Entry) -> bytes:

@@ -35,6 +35,7 @@ _READS_DOTENV = re.compile(r"\b(load_dotenv|dotenv_values|find_dotenv|read_env)\
 _IMPORT = re.compile(r"(?m)^[ \t]*(?:from|import)[ \t]+\.*(\w[\w.]*)")
 _COMMENT = re.compile(r"(?m)(^|\s)#.*")
 _VARIABLE_PART = re.compile(r"\$\{[^{}\n]*\}|\{[^{}\x22\s]*\}|\$\([^()]*\)|\$\w+|%\d*[sd]")
+_MAY_BE_ABSOLUTE = re.compile(rb"""[\s"'=:,(\[<-]/[^\s/]""")
 _WORD = re.compile(r"""[^\s"'=:,;()\[\]<>|&]+""")
 
 # What stands before a path that is written: a call, or a name such as `out_dir` or `--output`.
@@ -59,24 +60,34 @@ def variables_in(name: str, content: bytes) -> set[str]:
 
 def paths_in(name: str, content: bytes) -> set[str]:
     reader, text = _reader_of(name, content)
-    return reader.paths(text) if reader else set()
+    return _paths(reader.texts(text)) if reader else set()
+
+
+def absolute_paths_in(name: str, content: bytes) -> set[str]:
+    """Unlike the other paths, these keep their leading slash."""
+    if not _MAY_BE_ABSOLUTE.search(content):
+        return set()
+    reader, text = _reader_of(name, content)
+    texts = reader.texts(text) if reader else []
+    return {re.sub("\0+", "*", it) for it in texts if it.startswith("/")}
 
 
 class _Reader(NamedTuple):
     variables: Callable[[str], set[str]]
-    paths: Callable[[str], set[str]]
+    # It finds the texts that may be paths. NUL stands for a variable part.
+    texts: Callable[[str], Iterable[str]]
 
 
 def _reader_of(name: str, content: bytes) -> tuple[_Reader | None, str]:
     if name.endswith(".ipynb"):
-        return _Reader(_variables_in_program, _paths_in_program), _code_of_notebook(content)
+        return _Reader(_variables_in_program, _texts_in_program), _code_of_notebook(content)
     text = content.decode(errors="replace")
     if name.endswith(_PROGRAM_SUFFIXES) or re.match("#!.*python", text):
-        return _Reader(_variables_in_program, _paths_in_program), text
+        return _Reader(_variables_in_program, _texts_in_program), text
     if name.endswith(SHELL_SUFFIXES) or text.startswith("#!"):
-        return _Reader(variables_in_shell, paths_in_shell), text
+        return _Reader(variables_in_shell, _texts_in_shell), text
     if name.endswith(CONFIGURATIONS) and len(content) <= _CONFIGURATION_BYTES_MAX and not _OF_TOOLS.fullmatch(name):
-        return _Reader(_variables_in_configuration, _paths_in_configuration), text
+        return _Reader(_variables_in_configuration, _texts_in_configuration), text
     return None, ""
 
 
@@ -87,10 +98,10 @@ def _variables_in_program(text: str) -> set[str]:
     return {*map("".join, _VARIABLE_IN_PROGRAM.findall(code)), *_TESTED_IN_PROGRAM.findall(code)}
 
 
-def _paths_in_program(text: str) -> set[str]:
+def _texts_in_program(text: str) -> set[str]:
     modules = {f"{module.replace('.', '/')}.py" for module in _IMPORT.findall(text)}
     implied = {".env"} if _READS_DOTENV.search(text) else set()
-    return _paths(_read_strings(text)) | modules | implied
+    return {*_read_strings(text), *modules, *implied}
 
 
 def variables_in_shell(text: str) -> set[str]:
@@ -102,10 +113,14 @@ def variables_in_shell(text: str) -> set[str]:
 
 
 def paths_in_shell(text: str) -> set[str]:
+    return _paths(_texts_in_shell(text))
+
+
+def _texts_in_shell(text: str) -> set[str]:
     """A default, as in ${DATA:-images}, is a word like any other."""
     commands = re.split(r"[\n;|]|&&", _VARIABLE_PART.sub(_default_or_mark, _COMMENT.sub("", text)))
     reading = (command for command in commands if not re.match(r"\s*@?(echo|printf) [^*]*$", command))
-    return _paths(word for command in reading for word in _read_words(command))
+    return {word for command in reading for word in _read_words(command)}
 
 
 def is_written(before: str) -> bool:
@@ -117,10 +132,10 @@ def _variables_in_configuration(text: str) -> set[str]:
     return set(map("".join, _VARIABLE_IN_CONFIGURATION.findall(_COMMENT.sub("", text)))) if "${" in text else set()
 
 
-def _paths_in_configuration(text: str) -> set[str]:
+def _texts_in_configuration(text: str) -> set[str]:
     lines = re.split(r'\n|, *(?="[^"]*":)', _VARIABLE_PART.sub("\0", _COMMENT.sub("", text)))
     settings = (line for line in lines if len(line.split()) <= _WORDS_MAX)
-    return _paths(word for line in settings for word in _read_words(line, has_key=True))
+    return {word for line in settings for word in _read_words(line, has_key=True)}
 
 
 def _default_or_mark(variable: re.Match[str]) -> str:
@@ -150,7 +165,9 @@ def _read_strings(text: str) -> Iterator[str]:
         if _AFTER_KEY.match(text, end) or _OPENS_TO_WRITE.match(text, end) or _BEFORE_KEY.search(before[-40:]):
             continue
         if not is_written(before):
-            yield _VARIABLE_PART.sub("\0", literal.strip("'\""))
+            value = _VARIABLE_PART.sub("\0", literal.strip("'\""))
+            is_appended = value.startswith("/") and before.rstrip(" rfb").endswith("+")
+            yield f"\0{value}" if is_appended else value
 
 
 def _statement_before(text: str, position: int) -> str:
