@@ -8,14 +8,17 @@ import os
 import random
 import subprocess
 import sys
+import time
 
 import pytest
 from run_user import write
 
 from ciro import _git
 from ciro._errors import CiroError
-from ciro._runs import combinations, command_line, differences, directory, results
-from ciro._runs.on_worker._ciro_run import gpu_share, metrics
+from ciro._runs import combinations, command_line, differences, directory, results, tasks
+from ciro._runs.on_worker._ciro_run import gpu_share, metrics, process, runner
+from ciro._runs.run import Run
+from ciro._runs.sweeps import Chosen
 
 
 @pytest.mark.parametrize(
@@ -150,3 +153,36 @@ def test_changes_are_found_without_running_a_filter_of_the_repository(tmp_path):
     assert _git.has_changes(tmp_path) is False
     write(tmp_path, {"a": "2"})
     assert _git.has_changes(tmp_path) and not (tmp_path / ".git/ran").exists()
+
+
+def sweep_of(*states):
+    """Each run has two commands, and has saved files."""
+    runs = []
+    for number, state in enumerate(states):
+        sweep = {"name": "s", "values": [[f"n={number}a"], [f"n={number}b"]]}
+        job = {"id": f"s.{number}", "run": {"project": "p"}, "state": state, "attempt": 1, "saved": {"size": 1}}
+        runs.append(Run({**job, "sweep": sweep}))
+    return Chosen("s", runs, is_sweep=True)
+
+
+def test_a_next_step_never_gets_the_files_of_a_failed_command_but_the_same_command_does():
+    def starts(sweep, failed, continues):
+        groups = tasks.grouped(tasks.of_new([], sweep, failed, continues), 2)
+        return [(len(group), group[0].awaits_source()) for group in groups]
+
+    sweep = sweep_of("failed", "running", "completed")
+    assert starts(sweep, sweep.runs[0].parts()[1:], False) == [(1, False), (1, True), (2, True), (2, False)]
+    with pytest.raises(CiroError, match="has not ended"):
+        starts(sweep, [], True)
+    sweep = sweep_of("failed")
+    assert starts(sweep, sweep.runs[0].parts(), True) == [(2, False)]
+    with pytest.raises(CiroError, match="no run of s has completed"):
+        starts(sweep, sweep.runs[0].parts(), False)
+
+
+def test_the_time_of_a_command_that_shares_a_run_includes_the_installation(tmp_path, monkeypatch):
+    monkeypatch.setattr(process, "run", lambda *_: process.Ended(0, []))
+    monkeypatch.setattr(runner.leftovers, "notes_on", lambda *_: [])
+    plan = {"command": ["true"], "parts": [{}, {}], "links": {}, "finds_metrics": False, "input": "empty"}
+    top = runner._Place(*[str(tmp_path)] * 4, has_own_view=False, began=time.monotonic() - 17)
+    assert runner._run_command(plan, ".", {}, runner._place_of_part(top, 1))["seconds"] >= 17

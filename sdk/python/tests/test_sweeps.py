@@ -238,6 +238,11 @@ def test_an_evaluation_waits_in_the_cluster_for_the_final_model(ann, lab, paddin
     assert f"{training}.2, whose files it needs, has failed" in ann("logs", "-f", f"{ann.name}.2", code=125).stderr
     assert [(row["state"], row["twice"]) for row in table(ann, ann.name)] == [("completed", 2), ("never started", None)]
     if not padding:
+        ann.run("--from", training, "python", "train.py", "{seed}", code=1)
+        assert column(table(ann, ann.name), "state") == ["completed", "exit code 3"]
+        # Another step that is typed after the failure has the same table, and the same way out.
+        ann.run(*OPTIONS, "--from", training, "python", "evaluate.py", code=1)
+        assert column(table(ann, ann.name), "state") == ["completed", "never started"]
         assert f"First run: ciro run --retry {training}" in ann("run", "--retry", ann.name, code=125).stderr
         ann("run", "--retry", training, "--env", "FAILS=0")
         ann("run", "--retry", ann.name)

@@ -35,6 +35,8 @@ async def of(transport: Transport, given: argparse.Namespace) -> Intent:
     typed_name = given.earlier
     earlier = await sweeps.choose(transport, typed_name) if typed_name else None
     taken = await _taken_from(transport, earlier, given) if earlier else None
+    # Another variable may choose another step, as MODE=test does.
+    continues = taken is not None and not given.env
     options = run_options.options_of(given, taken)
     if given.earlier and not earlier:
         earlier = await sweeps.choose(transport, given.earlier)
@@ -44,7 +46,8 @@ async def of(transport: Transport, given: argparse.Namespace) -> Intent:
     if given.each and options.command:
         combinations.check_assignments(given.each, command_line.parse(options.command).env, _texts_of(options))
     failed_sources = await _failed_parts(transport, earlier, None) if earlier and earlier.is_sweep else []
-    groups = tasks.grouped(tasks.of_new(given.each, earlier, failed_sources), options.invocation["per_gpu"])
+    wanted = tasks.of_new(given.each, earlier, failed_sources, continues)
+    groups = tasks.grouped(wanted, options.invocation["per_gpu"])
     return Intent(options._replace(is_sweep=is_sweep), groups)
 
 

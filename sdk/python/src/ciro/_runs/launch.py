@@ -41,7 +41,7 @@ from .placement import Placement, Wishes
 from .run import Run
 from .screen import size_text
 from .selection import Selection
-from .tasks import Group
+from .tasks import Group, Task
 
 _GPU_OPTIONS = ("--gpus", "--gpu-memory", "--gpu-model")
 _UNCONFIRMED_MAX = 100
@@ -68,7 +68,8 @@ async def prepare(transport: Transport, options: Options, groups: list[Group]) -
     pieces = parcel.pieces_of(files, site, settled.cluster["max_file_bytes"], has_input, [of_origin])
     place = _with_cache(settled.place, sum(piece.size for piece in pieces), files)
     sources = _sources_of(groups)
-    archives = {run.id: await earlier.archive_of(transport, run) for run in sources if run.has_ended}
+    ended = _sources_of([group for group in groups if not group[0].awaits_source()])
+    archives = {run.id: await earlier.archive_of(transport, run) for run in ended}
     place = _with_disk(place, pieces, max((it.download.size for it in archives.values() if it), default=0))
     timeout = placement.timeout(place, options.timeout_secs, funds)
     first_lines.tell_terms(place, timeout, funds)
@@ -82,19 +83,27 @@ async def prepare(transport: Transport, options: Options, groups: list[Group]) -
         earlier.check_data(source, shared)
     await parcel.upload(transport, pieces)
     origin.remember(made_from, of_origin.sha256)
-    starts: dict[str, dict[str, Any]] = {run.id: {"starts_from": run.id} for run in sources}
-    for run in (run for run in sources if run.has_ended):
-        starts[run.id] = {"resume_from": await earlier.start_from(transport, run, archives[run.id])}
+    starts = {}
+    for run in ended:
+        starts[run.id] = await earlier.start_from(transport, run, archives[run.id])
         # The files may have come from this machine.
-        _with_disk(place, pieces, starts[run.id]["resume_from"]["size"])
+        _with_disk(place, pieces, starts[run.id]["size"])
 
     common = {**fields.of_all(options, settled, place), "timeout_secs": timeout.seconds, "shared": shared}
     plan, commands = fields.plan_of_all(options, settled, head), iter(settled.contents.commands)
     submissions = []
     for group in groups:
         own = fields.of_group(group, list(itertools.islice(commands, len(group))), plan, options)
-        submissions.append(common | own | (starts[group[0].source.run.id] if group[0].source else {}))
+        submissions.append(common | own | _start_of(group[0], starts))
     return Prepared(submissions, funds, settled.awaits_fetch)
+
+
+def _start_of(task: Task, starts: dict[str, dict[str, Any]]) -> dict[str, Any]:
+    """Returns the field that gives a run its earlier files. `starts` has the archives by the ids of their runs."""
+    if not task.source:
+        return {}
+    source = task.source.run.id
+    return {"starts_from": source} if task.awaits_source() else {"resume_from": starts[source]}
 
 
 async def _settle(transport: Transport, options: Options, groups: list[Group]) -> Settled:

@@ -57,6 +57,8 @@ class _Place(NamedTuple):
     # For its virtual environment and its mark.
     scratch: str
     has_own_view: bool
+    # The runner began at this monotonic time. A command's time includes the installation, as that of a run does.
+    began: float
 
 
 def _run(plan: Plan, files: str, outputs: str) -> int:
@@ -66,7 +68,7 @@ def _run(plan: Plan, files: str, outputs: str) -> int:
     variables = environment.base_variables(plan, outputs)
     recipe = _recipe_in(files)
     environment.check_python(plan, recipe)
-    place = _Place(files, outputs, project, scratch, environment.has_own_view(scratch))
+    place = _Place(files, outputs, project, scratch, environment.has_own_view(scratch), time.monotonic())
     _lay_out(plan, place)
     installed = Installed(os.path.realpath(sys.executable), [os.path.join(files, SITE)], variables)
     if recipe:
@@ -132,7 +134,6 @@ def _prepare(plan: Plan, installed: Installed, place: _Place) -> tuple[str, dict
 
 
 def _run_command(plan: Plan, directory: str, variables: dict[str, str], place: _Place) -> End:
-    began = time.monotonic()
     if plan["command"]:
         stdin, mark = StandardInput(plan, place.files), os.path.join(place.scratch, COMMAND_MARK)
         ended = process.run(plan, directory, variables, place.outputs, stdin.descriptor, mark)
@@ -146,7 +147,7 @@ def _run_command(plan: Plan, directory: str, variables: dict[str, str], place: _
     notes = leftovers.notes_on(place.files, place.outputs, plan["links"], place.has_own_view, venv)
     end: End = {"exit_code": ended.exit_code, "notes": notes + ended.notes}
     if plan["parts"]:
-        end["seconds"], end["is_interrupted"] = time.monotonic() - began, ended.is_interrupted
+        end["seconds"], end["is_interrupted"] = time.monotonic() - place.began, ended.is_interrupted
     if plan["finds_metrics"]:
         from . import metrics
 
