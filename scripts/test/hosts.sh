@@ -46,13 +46,13 @@ plug_in() {
 
 address_of() { awk -v host="$1" '$2 == host { print $1 }' "$SITE/names"; }
 
-# within SECONDS WHAT COMMAND...: repeats the command until it succeeds.
+# within SECONDS WHAT COMMAND...: repeats the command until it succeeds, with pauses of POLL_SECS.
 within() {
   local deadline=$((SECONDS + $1)) what="not within $1 s: $2"
   shift 2
   until "$@" >"$SITE/last" 2>&1; do
     [ "$SECONDS" -lt "$deadline" ] || { say "$what"; tail -n 20 "$SITE/last"; return 1; }
-    sleep 0.3
+    sleep "${POLL_SECS:-0.3}"
   done
 }
 

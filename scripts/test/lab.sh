@@ -20,9 +20,12 @@ lab() {
 }
 
 # lab_guide SECTION [LANGUAGE [PAGE]]: the first such block of the section.
-lab_guide() {
+lab_guide() { block_of "$1" "${2:-}" <"docs/${3:-guides/join}.md"; }
+
+# block_of SECTION [LANGUAGE]: the same for the page on standard input.
+block_of() {
   awk -v title="^##+ $1\$" -v start='```'"${2:-sh}" '$0 ~ title { found = 1 } inside && /^```$/ { exit } inside
-    found && $0 == start { inside = 1 }' "docs/${3:-guides/join}.md"
+    found && $0 == start { inside = 1 }'
 }
 
 prepare_lab_machine() {
