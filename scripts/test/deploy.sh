@@ -152,12 +152,21 @@ three_machines() {
   shut_down "${machines[@]}"
 }
 
-# The programs and units of the last release, in today's package.
+# Makes $SITE/old.deb: today's package with the programs, units, maintainer scripts and wheel of the last release.
 release_package() {
   dpkg-deb --raw-extract "$DEB" "$SITE/old" && install --strip "$CIRO_TEST_RELEASE_BUILD"/ciro-* "$SITE/old/usr/bin" &&
     git archive "$RELEASE:deploy/systemd" | tar -x -C "$(dirname "$(find "$SITE/old" -path '*/systemd/system/ciro-worker.service')")" &&
-    rm "$SITE/old/DEBIAN/md5sums" &&
+    git archive "$RELEASE:deploy/debian" 'p*' | tar -x -C "$SITE/old/DEBIAN" && chmod 755 "$SITE"/old/DEBIAN/p* &&
+    release_wheel "$SITE/old/usr/share/ciro-coordinator" && rm "$SITE/old/DEBIAN/md5sums" &&
     sed -i 's/^Version: .*/Version: 0.0.1/' "$SITE/old/DEBIAN/control" && dpkg-deb -Znone --build "$SITE/old" "$SITE/old.deb" >/dev/null
+}
+
+# release_wheel DIRECTORY: replaces the wheel there.
+release_wheel() {
+  local tools
+  tools=$(python_tools flit "$(sed -n 's/^FLIT=//p' scripts/package.sh)") && mkdir "$SITE/old-python" && rm "$1"/*.whl &&
+    git archive "$RELEASE:sdk/python" | tar -x -C "$SITE/old-python" &&
+    "$tools/python" -m flit_core.wheel --outdir "$1" "$SITE/old-python" >/dev/null
 }
 
 package_upgrade() {
