@@ -90,7 +90,7 @@ step_scripts() {
   tools=$(python_tools mypy "mypy==$MYPY_VERSION") &&
     "$tools/mypy" --strict --ignore-missing-imports --cache-dir /dev/null examples/embeddings/server.py || return
   command -v shellcheck >/dev/null 2>&1 || apt_install shellcheck || skip 'shellcheck could not be installed' || return
-  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh scripts/*/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/* \
+  shellcheck -x -P SCRIPTDIR -S warning scripts/*.sh scripts/*/*.sh scripts/test/pilot/*.sh examples/*.sh examples/*/*.sh examples/image/top-words deploy/podman/ciro-worker-podman contracts/*.sh .ci/run deploy/debian/p* deploy/image/* \
     src/cli/shell/*.sh scripts/test/linting-rustc tests/gpu/{nvidia-smi,systemctl}
 }
 
@@ -130,7 +130,7 @@ passed_steps_are_remembered() {
 
 # All files of the steps are read into one shell, where a second function of one name replaces the first in silence.
 functions_have_names_of_their_own() {
-  ! grep -ohE '^\w+\(\)' scripts/lib.sh scripts/test.sh scripts/test/*.sh | sort | uniq --repeated | sed 's/$/ is defined twice/' | grep .
+  ! grep -ohE '^\w+\(\)' scripts/lib.sh scripts/test.sh scripts/test/{,pilot/}*.sh | sort | uniq --repeated | sed 's/$/ is defined twice/' | grep .
 }
 
 # The load generator for etcd and NATS.

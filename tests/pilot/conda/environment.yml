@@ -1,0 +1,6 @@
+name: train
+channels: [conda-forge]
+dependencies:
+  - python=3.14
+  - pip
+  - tabulate
