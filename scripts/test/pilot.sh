@@ -39,7 +39,7 @@ step_pilot() {
     release_build &&
     make_packages &&
     release_package || return
-  # Jobs have a low priority, so frequent questions would take their CPU time.
+  # Each question starts a program, so frequent ones would take the CPU time of the jobs.
   POLL_SECS=1 each pilot_stage "${PILOT_STAGES[@]}" && return
   show_journals
   tail -n 30 "$SITE"/*.said

@@ -32,12 +32,13 @@ open_gatehouse() {
   within 30 'the gates answer' on_hub curl -sf --noproxy '*' "http://$HUB_ADDRESS:8000"
 }
 
-# pc_joins PC GPU PRICE
+# pc_joins PC GPU PRICE: its jobs get the usual priority, because other work on this machine would otherwise starve them.
 pc_joins() {
   local line options="--yes --ssh yes --cpus 2 --per-gpu-hour $3 --per-cpu-hour 0.01EUR"
   install sdk/python/tests/programs/nvidia_smi.sh "$SITE/machines/$1/usr/local/bin/nvidia-smi" &&
     set_gpu "$1" gpu "$2" &&
     owner_stops "$1" &&
+    on "$1" 'echo CIRO_WORKER__LIMITS__LOW_PRIORITY=false >>/etc/ciro-coordinator/worker.env' &&
     line=$(as_person server.example "$(guide_of_release 'Invite a person') --worker-only") &&
     as_person "$1" "$(guide_of_release 'On each PC' | sed "/ login /d; s/LINE/$line/; s/--run-here/& $options/")"
 }
