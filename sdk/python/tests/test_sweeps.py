@@ -249,6 +249,13 @@ def test_an_evaluation_waits_in_the_cluster_for_the_final_model(ann, lab, paddin
         assert column(table(ann, ann.name), "twice") == [2, 4]
 
 
+def test_a_next_step_with_a_shorter_output_is_whole(ann):
+    first = ann.run(*OPTIONS, "--detach", "python", "-c", "print('epoch ' * 1000)").stdout.strip()
+    until(lambda: " completed " in ann("ps", "--search", first).stdout)
+    assert "warning" not in ann.run(*OPTIONS, "--from", first, "true").stderr
+    ann("fetch", first)
+
+
 def test_fetch_all_gets_each_unfetched_run_and_sweep_of_its_client(ann):
     single = ann.run(*OPTIONS, "--detach", "python", "train.py", "7").stdout.strip()
     sweep = ann.run(*OPTIONS, "--detach", "--each", "seed=1,2", "python", "train.py", "{seed}").stdout.strip()

@@ -117,8 +117,16 @@ impl Saver<'_> {
     }
 
     fn shrunk_files(&self, root: &Path) -> BTreeSet<PathBuf> {
-        self.stage.lock().as_ref().map(|stage| stage.shrunk_files(root)).unwrap_or_default()
+        let mut shrunk = self.stage.lock().as_ref().map(|stage| stage.shrunk_files(root)).unwrap_or_default();
+        shrunk.retain(|path| !is_of_runner(path));
+        shrunk
     }
+}
+
+/// The runner begins its log and its marks anew when a run starts from the files of another.
+fn is_of_runner(path: &Path) -> bool {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    name == "ciro-output.log" || name.starts_with(".ciro-")
 }
 
 /// Blocks.
