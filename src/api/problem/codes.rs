@@ -74,7 +74,7 @@ codes! {
     AlreadyFinished 409 "already_finished" "The job has ended" "A job that has ended cannot be changed."
     NotRunning 409 "not_running" "The job does not run" "Only a running job can be entered. GET /jobs/{id}/explain says why it waits or has ended."
     FileInUse 409 "file_in_use" "An unfinished job or an unfetched run needs the file" "Wait for the job's end, or cancel it. `file runs` lists the unfetched runs."
-    UnfetchedRuns 409 "unfetched_runs" "The client's unfetched runs are too large or too many" "Get their files with `ciro fetch NAME...`, or give them up with `ciro rm NAME...`."
+    UnfetchedRuns 409 "unfetched_runs" "The client's unfetched runs are too large or too many" "Get their files with `ciro fetch --all`, or give them up with `ciro rm NAME...`."
     UploadOffset 409 "upload_offset" "The upload does not continue at this offset" "POST /files/{sha256}/upload tells the offset. An upload continues only on the node where it began."
     EscrowRefunded 409 "escrow_refunded" "The job's escrow was refunded on chain" "The job cannot be paid any more: submit it again as a new job."
     NeedsAdminToken 409 "needs_admin_token" "An administrator's token is missing" "Create one that lasts for more than a day: ciro-coordinator --local token create --name ops --can admin"
