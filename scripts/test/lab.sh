@@ -15,7 +15,8 @@ lab() {
     as_person "$pc" "$(lab_guide 'On each PC' | sed "s/LINE/$line/; s|--run-here|& --offer-dir /home/data|")" </dev/null || return
   done
   say "from the packages to three workers and logins: $((SECONDS - began)) s"
-  code_runs_on_other_pcs && job_has_its_own_view && wrong_steps_name_their_fix "$line" && second_week && lab_is_taken_back &&
+  code_runs_on_other_pcs && job_has_its_own_view && moved_directory_is_not_offered &&
+    wrong_steps_name_their_fix "$line" && second_week && lab_is_taken_back &&
     shut_down new.example "${pcs[@]}"
 }
 
@@ -66,6 +67,12 @@ job_has_its_own_view() {
   said=$(as_person pc-1 "ciro-coordinator job run --type sh --payload $(printf %q "$script")") && [ "$said" = offered ] && return
   say "a job in the sandbox has found: $said"
   return 1
+}
+
+moved_directory_is_not_offered() {
+  on pc-2 'mv /home/data /home/private' &&
+    within 30 'the worker notices the move' on pc-2 'ciro-worker status | grep "was moved or replaced"' &&
+    on pc-2 'mv /home/private /home/data'
 }
 
 wrong_steps_name_their_fix() {

@@ -10,6 +10,8 @@ sweeps_keep_to_the_limit() {
     ana "$sweep python train.py {rate} --target $NAS/target --gate rates-of-ana" &&
     cy "$sweep uv run train.py {rate} --gate rates-of-cy" &&
     each has_one_run_and_a_queue ana cy &&
+    says pc-2 pc_of ana rates &&
+    says pc-1 pc_of cy rates &&
     says '^Python 3.14 from conda$' ana "ciro logs $(running_one ana rates name)" &&
     says '^Python 3.11 from the system$' cy "ciro logs $(running_one cy rates name)" &&
     each queue_evaluation ana cy
@@ -58,7 +60,8 @@ an_ordinary_file_expires() {
 fetch_after_holiday() {
   local rate runs=$SITE/machines/laptop-$1/home/person/ciro-runs/train
   says 'not fetched' "$1" 'ciro ps' &&
-    "$1" 'ciro fetch rates; ciro fetch scores' &&
+    "$1" 'ciro fetch --all' &>"$SITE/fetch.said" &&
+    ! grep warning "$SITE/fetch.said" &&
     says '^0.03 +completed' "$1" 'ciro results rates --sort loss | sed -n 2p' || return
   for rate in ${PILOT_RATES//,/ }; do
     jq -se '.[0] == {epochs: 60, score: .[1].slope}' "$runs/scores/rate=$rate/metrics.json" "$runs/rates/rate=$rate/model.json" || return
