@@ -188,7 +188,8 @@ fn bid_for(job: &OpenJob, capacity: &WorkerCapacity<'_>, expensive: bool) -> Opt
         attempt: job.attempt,
         price: wire::price_to_bytes(price),
         hourly_part: wire::price_to_bytes(hourly_part),
-        expected_ms: capacity.expected_ms.get(&job.r#type).copied().unwrap_or(0),
+        // Earlier runs say nothing about the length of this one, and a broken promise costs reputation.
+        expected_ms: capacity.expected_ms.get(&job.r#type).copied().filter(|_| !job.is_run).unwrap_or(0),
     })
 }
 

@@ -97,6 +97,12 @@ fn a_bid_names_the_announcement_the_attempt_and_the_price() {
 }
 
 #[test]
+fn a_bid_for_a_run_promises_no_time() {
+    let bids = answer(&announce(vec![OpenJob { is_run: true, ..job(1) }]), &shop().capacity(2));
+    assert_eq!(bids.bids[0].expected_ms, 0);
+}
+
+#[test]
 fn the_leader_does_not_wait_for_workers_that_cannot_win() {
     let shop = shop();
     let known = shop.terms.keys().next().unwrap().clone();
