@@ -184,7 +184,7 @@ async fn an_owner_is_kept_from_terms_that_get_no_jobs_and_from_replacing_the_wor
         ["\"mon wed 18:00-08:00\"", "ram_mb = 777", "3 EUR", "max_unpaid_percent = 20", "refuse_checked = true"];
     assert!(terms.iter().all(|term| kept.contains(term)), "{kept}");
     let replaced = said(&mut join(&["-c", "other.toml", "--overwrite", "--per-cpu-hour", "0"]), 0);
-    assert!(replaced.contains("replaces the running worker and its prices: 3 EUR"), "{replaced}");
+    assert!(replaced.contains("replaces the running worker, which asks 3 EUR"), "{replaced}");
     said(&mut ana.owner(&["stop"]), 0);
     assert_refused(&mut join(&["-c", "third.toml"]), 2, "belongs to the worker of");
     assert!(!ana.home.path().join("third.toml").exists());

@@ -189,7 +189,7 @@ def test_a_lab_directory_is_read_on_the_pc_that_offers_it(lab, user):
     assert user.job()["sandbox"]["directories"] == [str(lab.nas)]
     for words in (["--needs", "/nas/other", "true"], ["cat", "/nas/other/a.txt"]):
         said = user.run("--no-packages", *words, code=125).stderr
-        assert "--data /nas/other" in said and "--offer-dir" in said
+        assert "--data /nas/other" in said and "offer_dirs" in said
 
 
 def test_variables_signals_and_limits_hold_only_inside(lab, user):

@@ -20,11 +20,10 @@ const HINT: &str = "set --overwrite to replace that worker, or name another --da
 /// The keys that a new configuration gets without a question.
 const PROPOSED: [&str; 4] = ["low_priority", "enforce_share", "max_unpaid_percent", "max_keep_warm_secs"];
 
-/// Fails if the data directory has another worker, unless the owner has set `--overwrite`. Then it says what is lost.
+/// Fails if the data directory has another worker, unless the owner has set `--overwrite` and that one is idle.
 pub(super) fn check(args: &Args, flags: &Setup, config: &Path, data_dir: &Path) -> Result<(), Failure> {
     if flags.overwrite {
-        warn(data_dir);
-        return Ok(());
+        return check_idle(data_dir);
     }
     let other = if control::is_running(data_dir) {
         Some("a running worker".to_owned())
@@ -98,13 +97,13 @@ fn warn_of_directories(earlier: &Value, now: Option<&Value>) {
     }
 }
 
-fn warn(data_dir: &Path) {
-    let Ok(Some(status)) = control::send(data_dir, Order::Status) else { return };
-    say(&format!("warning: this replaces the running worker and its prices: {}", printable(&status.prices)));
+fn check_idle(data_dir: &Path) -> Result<(), Failure> {
+    let Ok(Some(status)) = control::send(data_dir, Order::Status) else { return Ok(()) };
     if !status.running.is_empty() {
-        say(&format!(
-            "warning: this ends its {}, which `ciro-worker stop --when-idle` would finish first",
-            counted(status.running.len() as u64, "job")
-        ));
+        let jobs = counted(status.running.len() as u64, "job");
+        return Err(Failure::usage(format!("this would end {jobs} of the running worker. Nothing was changed"))
+            .hint("first run `ciro-worker stop --when-idle`, or `ciro-worker stop` to end them"));
     }
+    say(&format!("warning: this replaces the running worker, which asks {}", printable(&status.prices)));
+    Ok(())
 }

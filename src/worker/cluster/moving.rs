@@ -11,8 +11,8 @@ use super::coordinators::Coordinators;
 /// The file in the data directory with the coordinators that the worker has learned.
 pub const LEARNED_FILE: &str = "coordinators.json";
 
-pub(crate) const ADVICE: &str = "If the cluster has moved or was restored, run `ciro-coordinator move ADDRESS…` with the \
-                                 addresses from its administrator";
+pub(crate) const ADVICE: &str = "Check the network. If the cluster has moved or was restored, run \
+                                 `ciro-coordinator move ADDRESS…` with the addresses from its administrator";
 
 /// The coordinators of the last move, or none.
 pub(crate) type Destination = Vec<(PeerId, String)>;

@@ -89,7 +89,7 @@ fn mount_root(directory: &Path) -> Option<String> {
 pub fn check(directory: &Path, own_files: &[PathBuf]) -> Result<(), String> {
     let unreadable = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::NotFound if directory.starts_with("/home") => {
-            "is missing, or hidden: the package's service sees only those parts of /home that `join` has offered"
+            "is missing, or hidden from the package's service: docs/reference/sandbox.md says how to show it /home"
                 .to_owned()
         }
         _ => format!("cannot be read: {error}"),

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from .._errors import CiroError
 
-BOTH_FIXES = "add --data {path} before the command, or ask an owner for `ciro-worker join --offer-dir DIRECTORY`."
+BOTH_FIXES = "add --data {path} before the command, or ask an owner to add it to `worker.offer_dirs`."
 _LEVEL_WITH_SANDBOXES = 9
 # What may stand before and after a path within a longer word.
 _BEFORE, _AFTER = r"""(?<![^\s"'=:,;<>(\[|])""", r"""(?:/[^\s"':,;<>)\]|&]*|(?![^\s"':,;<>)\]|&]))"""

@@ -142,7 +142,7 @@ def _with_access(left: _Candidates, wishes: Wishes) -> _Candidates:
         )
         left = left.that("allows SSH", lambda it: it["ssh"], hint)
     if wishes.view and wishes.view.directories:
-        hint = "An owner offers a directory with `ciro-worker join --offer-dir PATH`, and --data PATH uploads one."
+        hint = "An owner offers a directory by the key `worker.offer_dirs`, and --data PATH uploads one."
         left = left.that(f"offers {' and '.join(wishes.view.directories)}", wishes.view.are_met_by, hint)
     elif wishes.view:
         left = left.that("has a sandbox", wishes.view.are_met_by, "")
