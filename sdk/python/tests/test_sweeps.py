@@ -238,6 +238,8 @@ def test_an_evaluation_waits_in_the_cluster_for_the_final_model(ann, lab, paddin
     assert f"{training}.2, whose files it needs, has failed" in ann("logs", "-f", f"{ann.name}.2", code=125).stderr
     assert [(row["state"], row["twice"]) for row in table(ann, ann.name)] == [("completed", 2), ("never started", None)]
     if not padding:
+        refused = ann.run(*OPTIONS, "--from", f"{ann.name}.2", "python", "evaluate.py", code=125)
+        assert "Start it again with --from that run" in refused.stderr
         ann.run("--from", training, "python", "train.py", "{seed}", code=1)
         assert column(table(ann, ann.name), "state") == ["completed", "exit code 3"]
         # Another step that is typed after the failure has the same table, and the same way out.
@@ -254,6 +256,11 @@ def test_a_next_step_with_a_shorter_output_is_whole(ann):
     until(lambda: " completed " in ann("ps", "--search", first).stdout)
     assert "warning" not in ann.run(*OPTIONS, "--from", first, "true").stderr
     ann("fetch", first)
+
+
+def test_a_sweep_that_has_timed_out_is_told_to_continue(ann):
+    said = ann.run(*OPTIONS, "--timeout", "2s", "--each", "secs=600", "sleep", "{secs}", code=1).stderr
+    assert f"`ciro run --from {ann.name} COMMAND` continues" in said
 
 
 def test_fetch_all_gets_each_unfetched_run_and_sweep_of_its_client(ann):

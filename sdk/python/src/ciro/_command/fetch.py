@@ -62,7 +62,7 @@ async def _unfetched(transport: Transport) -> list[Chosen]:
     for run in sorted(runs, key=Run.position):
         groups.setdefault(run.sweep or run.id, []).append(run)
     if not groups:
-        say("you have no unfetched runs")
+        say("you have no unfetched runs. Name those that another machine has fetched: `ciro ps --all` lists them")
     return [Chosen(it[0].sweep or it[0].name, it, bool(it[0].sweep)) for it in groups.values()]
 
 

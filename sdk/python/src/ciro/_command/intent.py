@@ -11,7 +11,7 @@ from .._runs import combinations, command_line, origin, sweeps, tasks
 from .._runs.directory import directory_for, record_in
 from .._runs.on_worker._ciro_run.plan import ORIGIN, RUNNER, TIMES
 from .._runs.options import Options
-from .._runs.outcome import of_part
+from .._runs.outcome import advice_to_repeat, of_part
 from .._runs.run import Part, Run
 from .._runs.sweep_progress import Collector
 from .._runs.sweeps import Chosen
@@ -88,7 +88,8 @@ async def _of_retry(transport: Transport, given: argparse.Namespace) -> Intent:
     sweep = await sweeps.choose(transport, given.retry)
     if not sweep.is_sweep:
         of_sweep = sweep.runs[0].sweep
-        hint = f"Its sweep is {of_sweep}." if of_sweep else f"`ciro run --from {sweep.name} COMMAND` continues it."
+        of_single = advice_to_repeat(sweep.runs[0]) or f"`ciro run --from {sweep.name} COMMAND` continues it."
+        hint = f"Its sweep is {of_sweep}." if of_sweep else of_single
         raise CiroError("usage", f"{sweep.name} is a single run, and --retry takes a sweep", hint)
     newest = sweep.runs[-1]
     if not (made_from := await origin.read(transport, newest, must_be_own=True)):

@@ -14,6 +14,7 @@ from .._errors import CiroError
 from .._runs import launch, names, results, sweep_submission, sweeps
 from .._runs.directory import check_sweep_directory, places_of
 from .._runs.on_worker._ciro_run.plan import FAILED, INTERRUPTED
+from .._runs.outcome import TIMED_OUT, outcome_of
 from .._runs.screen import counted, say
 from .._runs.sweep_progress import Collector, SweepFollower
 from .._runs.sweep_submission import Note, Refused, Unfinished
@@ -128,6 +129,8 @@ async def follow(transport: Transport, sweep: str, currency: Currency, into: Pat
     say(f"{sweep}: {len(rows) - failed} of {len(rows)} have completed, and it has cost {cost}")
     places = places_of(sweeps.newest_parts(runs), into)
     say(f"the files are in {places}. `ciro results {sweep} --sort COLUMN` compares them.")
-    if failed:
+    if any(outcome_of(part.run).exit_code == TIMED_OUT for part in sweeps.newest_parts(runs)):
+        say(f"`ciro run --from {sweep} COMMAND` continues from their files, while --retry would start again.")
+    elif failed:
         say(f"ciro-output.log has the output of each, and `ciro run --retry {sweep}` repeats the other {failed}.")
     return FAILED if not collector.is_whole else int(bool(failed))

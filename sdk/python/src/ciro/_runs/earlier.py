@@ -18,6 +18,7 @@ from .archives import LAST, Archive, Downloads, archives_of, of_checkpoint, why_
 from .directory import directory_for, entries_in
 from .follow import with_last_save
 from .on_worker._ciro_run.plan import DATA
+from .outcome import advice_to_repeat
 from .run import Run
 from .screen import say, size_text
 
@@ -61,7 +62,8 @@ async def archive_of(transport: Transport, run: Run) -> Archive | None:
         say(f"{run.name} has saved nothing itself, so this run gets the files that it started from")
         return of_checkpoint(transport, saved)
     if not archives.newest_first:
-        raise CiroError("no_files", f"{run.name} has saved no files", "Run the command without --from.")
+        hint = advice_to_repeat(run) or "Run the command without --from."
+        raise CiroError("no_files", f"{run.name} has saved no files", hint)
     best = archives.newest_first[0]
     if _takes_newest(run) and best.version.stage == LAST:
         return best

@@ -152,9 +152,12 @@ def _on_smaller_worker(run: Run, explanation: dict[str, Any]) -> str:
         if is_free and [it["requirement"] for it in worker["misfits"]] == ["resources"]:
             name = explanation.get("worker_names", {}).get(worker["worker_id"]) or worker["worker_id"][-8:]
             misfit = worker["misfits"][0]
+            again = (
+                f"with `--from {run.name} --memory SIZE`" if run.is_interrupted() else "with the defaults, which shrink"
+            )
             return (
                 f"{name} is free, but has {misfit['offered']}, and the run asks for {misfit['wanted']}. If that is "
-                f"enough, run `ciro cancel {run.name}` and start it again: the defaults then shrink to fit."
+                f"enough, run `ciro cancel {run.name}` and start it again {again}."
             )
     return ""
 

@@ -43,6 +43,13 @@ def _of_exit_code(exit_code: int) -> Outcome:
     return Outcome(f"exit code {exit_code}", f"has failed with exit code {exit_code}", exit_code)
 
 
+def advice_to_repeat(run: Run) -> str | None:
+    """For a run that has never started, because it has not got the files of the run that it waited for."""
+    if run.error_code() not in _WITHOUT_START:
+        return None
+    return f"{run.job['error']['detail']}. Start it again with --from that run, or with the run that has continued it."
+
+
 def outcome_of(run: Run) -> Outcome:
     """Of a run that has ended."""
     code, exit_code = run.error_code(), run.exit_code()
