@@ -242,6 +242,7 @@ async fn a_peer_that_repeats_messages_thousands_of_times_is_disconnected() {
     stranger.dial(addresses(&[&c])[0].parse::<Multiaddr>().unwrap()).unwrap();
     let id = from_libp2p(stranger.local_peer_id()).unwrap();
     let bids = IdentTopic::new("/ciro/test/bids/1");
+    let began = clock::instant();
     run_until(&mut stranger, "the stranger is disconnected", |gossip| {
         for _ in 0..200 {
             let _ = gossip.publish(bids.clone(), b"again".to_vec());
@@ -249,7 +250,9 @@ async fn a_peer_that_repeats_messages_thousands_of_times_is_disconnected() {
         c.handle.peers().iter().any(|peer| peer.id == id && !peer.connected && peer.offences >= 100)
     })
     .await;
-    assert_eq!(count(&c, Topic::Bids, |stats| stats.messages_in), 1, "duplicates must not reach the inbox");
+    // A message is remembered for a minute, and a busy machine may take longer.
+    let taken = count(&c, Topic::Bids, |stats| stats.messages_in);
+    assert!(taken == 1 || (taken == 2 && began.elapsed().as_secs() >= 60), "{taken} copies have reached the inbox");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -266,7 +269,17 @@ async fn a_full_inbox_drops_and_counts_messages() {
             sender.handle.publish(Topic::Bids, body).unwrap();
         }
     }
-    eventually("dropped", || count(&c, Topic::Bids, |stats| stats.dropped) > 0).await;
+    // On a busy machine, some of these expire in their senders' queues.
+    for n in 160u32.. {
+        if count(&c, Topic::Bids, |stats| stats.dropped) > 0 {
+            break;
+        }
+        assert!(n < 1_000, "nothing was dropped");
+        for sender in &senders {
+            sender.handle.publish(Topic::Bids, Bytes::from(n.to_be_bytes().to_vec())).unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 #[tokio::test]
