@@ -24,7 +24,7 @@ use crate::results::Worker;
 use crate::until;
 
 const COORDINATOR: &str = env!("CARGO_BIN_EXE_ciro-coordinator");
-const RELEASES: [&str; 6] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+const RELEASES: [&str; 7] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
 /// So that a few jobs make segments and snapshots, and a node with old data writes at once.
 const SETTINGS: [(&str, &str); 3] = [
@@ -104,9 +104,9 @@ fn update_a_batch(node: &Node) {
     }
 }
 
-/// Returns the id of a preemptible run, which waits for a worker.
-async fn submit_run(node: &Node) -> String {
-    let run = json!({
+/// Returns the ids of a sweep's preemptible run, which waits for a worker, and of the run that starts from it.
+async fn submit_runs(node: &Node) -> [String; 2] {
+    let mut run = json!({
         "type": "absent",
         "payload": "eA==",
         "resources": {"gpus": 1},
@@ -114,8 +114,15 @@ async fn submit_run(node: &Node) -> String {
         "preemptible": true,
         "ssh": "required",
         "run": {"project": "nets", "command": "python train.py"},
+        "sweep": {"name": "rates", "values": [["lr=0.1"]]},
+        "confirms_fetch": true,
+        "idle_timeout_secs": 1800,
+        "sandbox": {"directories": ["/nas/set"]},
     });
-    node.post("/jobs", &run).await.body["id"].as_str().unwrap().to_owned()
+    let id_of = |made: Value| made["id"].as_str().unwrap_or_else(|| panic!("{made}")).to_owned();
+    let first = id_of(node.post("/jobs", &run).await.body);
+    run["starts_from"] = json!(first);
+    [first, id_of(node.post("/jobs", &run).await.body)]
 }
 
 async fn write_sample(path: &Path) {
@@ -139,10 +146,10 @@ async fn write_sample(path: &Path) {
     let [metered, checked] = run_on_a_trusted_worker(&node).await;
     let prepaid = run_prepaid(&node);
     update_a_batch(&node);
-    let waiting_run = submit_run(&node).await;
+    let [waiting_run, next_step] = submit_runs(&node).await;
     let mut answers = Map::new();
     let results = [&jobs[0], &jobs[399], &parent].map(|id| format!("/jobs/{id}/result"));
-    for path in [&jobs[0], &parent, &child, &image, &metered, &checked, &prepaid, &waiting_run]
+    for path in [&jobs[0], &parent, &child, &image, &metered, &checked, &prepaid, &waiting_run, &next_step]
         .map(|id| format!("/jobs/{id}"))
         .into_iter()
         .chain(results)
@@ -238,7 +245,10 @@ async fn the_backup_of_every_release_is_restored_whole() {
         let mut restore = Command::new(COORDINATOR);
         restore.current_dir(&dir).env("CIRO__NODE__KEY_FILE", "node.key").env("CIRO__NETWORK__NAME", "ciro-test");
         run(restore.args(["cluster", "restore", "backup", "--data-dir", "data", "--members", &members]));
-        fs::rename(path("old/files"), path("data/files")).unwrap();
+        // From 0.8.0 on, a backup has the stored files.
+        if RELEASES[..6].contains(&version) {
+            fs::rename(path("old/files"), path("data/files")).unwrap();
+        }
         assert_goes_on(&Node::start_in(dir, &SETTINGS).await, &answers).await;
     }
 }

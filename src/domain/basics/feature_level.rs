@@ -52,7 +52,8 @@ pub(crate) const LEVEL_7: u32 = 7;
 /// the limits of [shares](crate::market::shares), preemptible jobs, and the rules from [`Rule::AnyVariable`] on.
 pub(crate) const RUNS: u32 = 8;
 
-/// Adds the rules from [`Rule::HashedCodes`] on. It is not released, so its formats and rules may still change.
+/// Adds [sweeps](crate::jobs::project_run::sweep), idle timeouts, [metering](crate::money::metering) of GPU jobs by default,
+/// the [GPUs that owners use](crate::workers::gpus), and the rules from [`Rule::HashedCodes`] on.
 pub const LEVEL_9: u32 = 9;
 
 /// The lowest level that this build serves: that of [`FLOOR_RELEASE`].

@@ -11,6 +11,7 @@ mod level5;
 mod level6;
 mod level7;
 mod level8;
+mod level9;
 
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -321,6 +322,8 @@ fn update() {
     write("level7.state", &level7::state());
     write("level8.txt", lines(level8::commands().iter()).as_bytes());
     write("level8.state", &level8::states());
+    write("level9.txt", lines(level9::commands().iter()).as_bytes());
+    write("level9.state", &level9::states());
 }
 
 fn lines<'a>(commands: impl Iterator<Item = &'a Command>) -> String {

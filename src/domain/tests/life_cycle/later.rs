@@ -1,6 +1,6 @@
 //! The generator of today: the [frozen one](super::generator), and what later feature levels add to its entries.
 //!
-//! The histories of levels 5 to 8 are [recorded](super::recorded), so a new rule may draw numbers only at a later level.
+//! The histories of levels 5 to 9 are [recorded](super::recorded), so a new rule may draw numbers only at a later level.
 
 use super::generator::{Dice, Generator};
 use crate::access::{

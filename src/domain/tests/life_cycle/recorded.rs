@@ -10,7 +10,7 @@ use std::io::Write as _;
 
 use super::generator::Generator;
 use super::{later, play};
-use crate::basics::feature_level::{BILLS, RUNS};
+use crate::basics::feature_level::{BILLS, LEVEL_9};
 use crate::{Digest, Job, State};
 
 /// Everything that a job says about money.
@@ -40,7 +40,7 @@ fn line(level: u32, seed: u64) -> String {
 
 #[test]
 fn hashes_and_amounts_are_those_of_the_releases() {
-    let histories = (1..=RUNS).flat_map(|level| (0..200).map(move |seed| (level, seed)));
+    let histories = (1..=LEVEL_9).flat_map(|level| (0..200).map(move |seed| (level, seed)));
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/life_cycle/recorded.txt");
     let text = std::fs::read_to_string(path).unwrap();
     let mut recorded = text.lines();
