@@ -242,7 +242,6 @@ async fn a_peer_that_repeats_messages_thousands_of_times_is_disconnected() {
     stranger.dial(addresses(&[&c])[0].parse::<Multiaddr>().unwrap()).unwrap();
     let id = from_libp2p(stranger.local_peer_id()).unwrap();
     let bids = IdentTopic::new("/ciro/test/bids/1");
-    let began = clock::instant();
     run_until(&mut stranger, "the stranger is disconnected", |gossip| {
         for _ in 0..200 {
             let _ = gossip.publish(bids.clone(), b"again".to_vec());
@@ -250,9 +249,7 @@ async fn a_peer_that_repeats_messages_thousands_of_times_is_disconnected() {
         c.handle.peers().iter().any(|peer| peer.id == id && !peer.connected && peer.offences >= 100)
     })
     .await;
-    // A message is remembered for a minute, and a busy machine may take longer.
-    let taken = count(&c, Topic::Bids, |stats| stats.messages_in);
-    assert!(taken == 1 || (taken == 2 && began.elapsed().as_secs() >= 60), "{taken} copies have reached the inbox");
+    assert_eq!(count(&c, Topic::Bids, |stats| stats.messages_in), 1, "duplicates must not reach the inbox");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
