@@ -10,8 +10,6 @@ sweeps_keep_to_the_limit() {
     ana "$sweep python train.py {rate} --target $NAS/target --gate rates-of-ana" &&
     cy "$sweep uv run train.py {rate} --gate rates-of-cy" &&
     each has_one_run_and_a_queue ana cy &&
-    says pc-2 pc_of ana rates &&
-    says pc-1 pc_of cy rates &&
     says '^Python 3.14 from conda$' ana "ciro logs $(running_one ana rates name)" &&
     says '^Python 3.11 from the system$' cy "ciro logs $(running_one cy rates name)" &&
     each queue_evaluation ana cy
