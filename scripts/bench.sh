@@ -2,8 +2,8 @@
 # Measures a fresh cluster (release build, durable writes) and writes the tables into
 # docs/internals/benchmarks.md, between its bench markers. Nothing there is written by hand.
 #
-#   scripts/bench.sh [--rounds N] [--seconds S] [--jobs N] [--crowd N] [--kills N] [--no-market] [--no-page]
-#   scripts/bench.sh --only PART[,PART...] [--seconds S] [--crowd N] [--kills N] [--no-page]
+#   scripts/bench.sh [--rounds N] [--seconds S] [--jobs N] [--crowd N] [--kills N] [--no-market] [--other DIR] [--no-page]
+#   scripts/bench.sh --only PART[,PART...] [--seconds S] [--crowd N] [--kills N] [--other DIR] [--no-page]
 #   scripts/bench.sh --soak [--jobs N] [--no-page]
 #
 # --only measures single parts again. The rows of the other parts keep their last figures. The parts:
@@ -12,6 +12,7 @@
 #   slots      lone jobs, jobs of 20 ms, a far worker, and the cost of a cluster without load
 #   scale      CPU time for a job behind long queues
 #   tokens     submits on networks that require tokens, compared with others
+#   other      submits, short jobs and fail-overs in turns with the release build of the checkout in --other
 #   clearing   cost of the assignments against the optimum; needs no cluster
 #   market     100 and N simulated workers (--crowd, 1000): announcement to award, gossip, memory, explanations
 #   notice     kills workers (--kills, 30), some together with the leader
@@ -38,9 +39,9 @@ set -uo pipefail
 . "$(dirname "$0")/bench/turns.sh"
 . "$(dirname "$0")/bench/page.sh"
 
-ROUNDS=30 SECS=20 JOBS='' WRITE=yes SOAK=no CROWDS=yes CROWD=1000 KILLS=30
+ROUNDS=30 SECS=20 JOBS='' WRITE=yes SOAK=no CROWDS=yes CROWD=1000 KILLS=30 OTHER=''
 PAGE=docs/internals/benchmarks.md
-PARTS=(peers slots scale tokens clearing market notice hostile reads life backup kafka chain million proof) ONLY=()
+PARTS=(peers slots scale tokens other clearing market notice hostile reads life backup kafka chain million proof) ONLY=()
 TOKENS_ROUNDS=20  # of submits with and without a token, ...
 TOKENS_SECS=10    # ... each so long
 WAITING=170000    # jobs that wait while nodes explain why, beside the crowd; one client may have nine tenths of 200 000
@@ -64,18 +65,18 @@ while [ $# -gt 0 ]; do
     --jobs) JOBS=$2; shift 2 ;;
     --crowd) CROWD=$2; shift 2 ;;
     --kills) KILLS=$2; shift 2 ;;
-    --no-page | --no-readme) WRITE=no; shift ;;
+    --other) OTHER=$(realpath -m "$2"); shift 2 ;;
+    --no-page) WRITE=no; shift ;;
     --only) IFS=, read -ra ONLY <<<"$2"; shift 2 ;;
     --no-market) CROWDS=no; shift ;;
     --soak) SOAK=yes; shift ;;
     -h | --help | help) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//;p}' "$0"; exit 0 ;;
-    *) die "unknown option '$1'; bench.sh has --rounds N, --seconds S, --jobs N, --crowd N, --kills N, --no-page, --only PART, --no-market and --soak" ;;
+    *) die "unknown option '$1'; bench.sh has --rounds N, --seconds S, --jobs N, --crowd N, --kills N, --other DIR, --no-page, --only PART, --no-market and --soak" ;;
   esac
 done
 case "$SOAK" in yes) JOBS=${JOBS:-1000000} ;; *) JOBS=${JOBS:-100000} ;; esac
 [[ "$JOBS" =~ ^[1-9][0-9]*$ ]] && [ "$JOBS" -ge "$PORTIONS" ] || die "--jobs must be a number of at least $PORTIONS, not '$JOBS'"
 
-ONLY=("${ONLY[@]/#defaults/peers}") # its former name
 for part in "${ONLY[@]}"; do
   case " ${PARTS[*]} " in *" $part "*) ;; *) die "unknown part '$part'; the parts are: ${PARTS[*]}" ;; esac
 done
@@ -87,7 +88,6 @@ done
 COMMIT=$(git -C "$ROOT" describe --always --dirty --exclude '*' 2>/dev/null || printf unknown)
 
 OUT=$ROOT/run/bench
-SECURE_DIR=$ROOT/run/bench-devnet-secure
 export CIRO_DEVNET_DIR=$ROOT/run/bench-devnet RUST_LOG=${RUST_LOG:-warn} NO_COLOR=1
 
 devnet() { "$ROOT/scripts/devnet.sh" "$@"; }
@@ -342,8 +342,8 @@ backup() {
 
 need_tools curl jq findmnt:util-linux
 mkdir -p "$OUT"
-trap '[ -z "$SAMPLER" ] || kill "$SAMPLER" 2>/dev/null; disperse; stop_peers; { devnet down; secure_devnet down; } >/dev/null 2>&1' EXIT
-{ devnet down; secure_devnet down; } >/dev/null 2>&1
+trap '[ -z "$SAMPLER" ] || kill "$SAMPLER" 2>/dev/null; disperse; stop_peers; { devnet down; second devnet down; } >/dev/null 2>&1' EXIT
+{ devnet down; second devnet down; } >/dev/null 2>&1
 export CIRO_DEVNET_WORKER_FLAGS="--noop --max-parallel-jobs 256"
 cd "$ROOT" || exit 1 # the fail-over bench calls scripts/devnet.sh from here
 

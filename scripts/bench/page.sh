@@ -21,6 +21,7 @@ otherwise, 3 nodes, 3 workers and the clients share one machine.
 * Every acknowledged write is on the disks of a majority (\`fdatasync\`).
 TEXT
   peers_table
+  [ ! -s "$OUT/other.version" ] || other_table
   load_table
   life_table
   market_table
@@ -31,6 +32,17 @@ TEXT
 # head_of TITLE [SENTENCE]
 head_of() { printf '\n## %s\n\n%s| measure | result |\n|---|---|\n' "$1" "${2:+$2$'\n\n'}"; }
 
+percent() { printf '%s ± %s %%' "$(tenths "$1" .results.percent)" "$(tenths "$1" .results.standard_error)"; }
+
+other_table() {
+  head_of "Compared with version $(cut -d ' ' -f 2 "$OUT/other.version")" \
+    "Under load, a cluster of each version has the machine for 50 ms at a time: mean and standard error of $OTHER_ROUNDS rounds."
+  row 'jobs accepted' other_submit "$(percent other_submit)"
+  row 'no-op jobs' other_noop "$(percent other_noop)"
+  row 'jobs of `sha256sum`' other_command "$(percent other_command)"
+  row 'time of a fail-over' other_failover "$(percent other_failover)"
+}
+
 load_table() {
   head_of 'Throughput and latency' 'Here and in the next table, each worker has 256 slots.'
   cat <<TEXT
@@ -39,8 +51,7 @@ load_table() {
 | one job submitted through a follower without other load, p50 | $(ms lone .results.request_latency.p50_us) ms |
 | $(whole .jobs) no-op jobs with that many slots, from submission to result | $(rate e2e .results.jobs_per_sec)/s |
 TEXT
-  row "jobs accepted with tokens, relative to without: mean and standard error of $TOKENS_ROUNDS rounds" tokens \
-    "$(tenths tokens .results.percent) ± $(tenths tokens .results.standard_error) %"
+  row "jobs accepted with tokens, relative to without: mean and standard error of $TOKENS_ROUNDS rounds" tokens "$(percent tokens)"
   cat <<TEXT
 | linearizable reads, 64 clients | $(rate reads .results.reads_per_sec)/s (p50 $(ms reads .results.request_latency.p50_us) ms) |
 TEXT
