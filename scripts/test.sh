@@ -248,8 +248,12 @@ step_fuzz_archives() { CIRO_FUZZ_RUNS=50000 repeat_tests '(archive|checkpoint)::
 # Nodes and workers of the last release are replaced by ours, one after the other, while jobs come and run.
 step_upgrade() {
   local tools
-  release_build || return
-  tools=$(python_tools "sdk-${RELEASE::12}" aiohttp==3.14.5 "git+file://$ROOT@$RELEASE#subdirectory=sdk/python") || return
+  local -a needed
+  release_build && need_tools python3 || return
+  # That Python also runs today's package, from its sources.
+  mapfile -t needed < <(python3 -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["dependencies"], sep="\n")' \
+    <sdk/python/pyproject.toml)
+  tools=$(python_tools "sdk-${RELEASE::12}" aiohttp==3.14.5 "${needed[@]}" "git+file://$ROOT@$RELEASE#subdirectory=sdk/python") || return
   CIRO_TEST_RELEASE_PYTHON=$tools/python own_tests
 }
 
