@@ -57,7 +57,7 @@ fn sweep(name: &str) -> JobExtension {
     JobExtension::Sweep(Sweep { name: name.to_owned(), values }.into())
 }
 
-/// It also has the extensions that only `apply` adds, because stored jobs have them.
+/// The job also has the extensions that only `apply` adds, because stored jobs have them.
 fn submission() -> Command {
     let places = [
         Place::Arriving(vec![FILE]),
